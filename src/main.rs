@@ -48,7 +48,8 @@ enum Command {
     /// first catches up with the others, so nothing that was deleted or revoked since the backup comes back. If half of
     /// the voters or more are restored, run `gossip-cdn recover --yes` once when they have started.
     #[command(after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
-                            gossip-cdn restore --in-place --data ./copy-of-node-1")]
+                            gossip-cdn restore --in-place --data ./copy-of-node-1\n\n\
+                            To put a folder of a bucket back to an earlier time: gossip-cdn restore photos/2026 --at \"2026-12-24 18:00\"")]
     Restore(RestoreArgs),
     /// Print a completion script for a shell
     #[command(after_help = "Example: gossip-cdn completions bash > ~/.local/share/bash-completion/completions/gossip-cdn")]
@@ -86,6 +87,13 @@ enum Misuse {
 
 /// Parses the command line. For the commands that serve, also reads the environment and the configuration file.
 fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invocation, Misuse> {
+    let mut arguments = Vec::from_iter(arguments);
+    // With a time, `restore` means a bucket's folder, and not a node's.
+    if arguments.get(1).is_some_and(|command| command == "restore")
+        && arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--at"))
+    {
+        arguments.insert(1, "bucket".into());
+    }
     let matches = Cli::command().try_get_matches_from(arguments).map_err(Misuse::Arguments)?;
     let command = Cli::from_arg_matches(&matches).map_err(Misuse::Arguments)?.command;
     match command {

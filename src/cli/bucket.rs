@@ -1,5 +1,7 @@
 //! The `bucket` command: lists, creates and removes buckets, and changes their settings.
 
+mod versions;
+
 use std::str::FromStr;
 
 use awc::http::Method;
@@ -102,6 +104,13 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Keep earlier versions of a bucket's files, or allow public uploads; prints these settings
+    Set(versions::SetArgs),
+    /// Put a folder back to an earlier time, in a bucket that keeps versions; the same as `gossip-cdn restore --at`
+    ///
+    /// Files get their earlier content as a new version, and files that did not exist then are deleted. All later
+    /// versions stay, so a restore can be undone by another one.
+    Restore(versions::RestoreArgs),
     /// Limit how much a bucket may hold; prints its usage and its quota
     Quota {
         /// Bucket name
@@ -224,6 +233,8 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
         BucketCommand::Consistency { bucket, mode, connection } => {
             screen.line(&text_of(&show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?, "consistency"))?;
         }
+        BucketCommand::Set(arguments) => versions::set(screen, arguments).await?,
+        BucketCommand::Restore(arguments) => versions::restore(screen, arguments).await?,
         BucketCommand::Quota { bucket, bytes, objects, connection } => {
             let bucket = show_or_change(screen, connection, &bucket, &[("max_bytes", bytes), ("max_objects", objects)]).await?;
             screen.line(&usage(&bucket).join(", "))?;

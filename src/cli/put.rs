@@ -27,6 +27,7 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_schema::keys::path_of;
+use gossip_cdn_schema::time::Span;
 use indicatif::ProgressBar;
 use serde::Deserialize;
 use serde_json::Value;
@@ -65,6 +66,9 @@ pub struct PutArgs {
     /// Allow anyone to read the new blobs, or with --to all files in that folder of the bucket
     #[arg(long)]
     public: bool,
+    /// Delete the new blobs after this time, such as 7d or 12h. In a bucket, use a lifecycle rule instead
+    #[arg(long, value_name = "DURATION", conflicts_with = "to")]
+    expires: Option<Span>,
     /// Wait until this many nodes have a durable copy of each blob
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     copies: Option<u64>,
@@ -125,17 +129,18 @@ struct Done {
     raw: Value,
 }
 
-/// The folder that uploads go to, whether they become public, the copies that they ask for, and the seconds to wait for
-/// them.
+/// The folder that uploads go to, whether they become public, when they expire, the copies that they ask for, and the
+/// seconds to wait for them.
 struct UploadOrder {
     to: Option<KeyRef>,
     is_public: bool,
+    expires: Option<Span>,
     copies: Option<u64>,
     timeout: u64,
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
-    let PutArgs { paths, to, public, copies, timeout, name, hidden, json, connection } = arguments;
+    let PutArgs { paths, to, public, expires, copies, timeout, name, hidden, json, connection } = arguments;
     if name.is_some() && (paths.len() != 1 || paths[0].is_dir()) {
         return Err(CommandError::Usage("--name works with exactly one file".into()));
     }
@@ -146,7 +151,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
     }
     let client = connection.client().await?;
-    let order = UploadOrder { to, is_public: public, copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
+    let order = UploadOrder { to, is_public: public, expires, copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
     let hidden_ones = Cell::new(0);
     let wanted = |entry: &DirEntry| {
         let (kind, is_hidden) = (entry.file_type(), !hidden && is_hidden(entry));
@@ -313,6 +318,7 @@ async fn send(
     let query = [
         ("name", source.name.clone()),
         ("public", (order.is_public && order.to.is_none()).then(|| "true".to_owned())),
+        ("expires", order.expires.map(|Span(span)| format!("{}s", span.as_secs()))),
         ("copies", order.copies.map(|copies| copies.to_string())),
         ("timeout", order.copies.map(|_| order.timeout.to_string())),
     ];

@@ -144,6 +144,8 @@ pub struct NodeConfig {
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.
     pub plain_keys: bool,
+    /// Whether the operator has declared that the disks of all nodes are encrypted.
+    pub encrypted_disks: bool,
     /// Whether the node replaces its key.
     pub new_key: bool,
     /// Largest blob taken, in bytes.
@@ -241,6 +243,7 @@ impl NodeConfig {
             buckets: stronger(flags.s3_bucket, file.s3_bucket).iter().flat_map(|names| names.split_whitespace()).map(Into::into).collect(),
             public_blobs: flags.public_blobs || file.public_blobs,
             plain_keys: flags.plain_keys || file.plain_keys,
+            encrypted_disks: flags.encrypted_disks || file.encrypted_disks,
             new_key: flags.new_key,
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
@@ -360,6 +363,7 @@ impl NodeConfig {
             root_key: self.root_key().cloned(),
             buckets: self.buckets.clone(),
             plain_keys: self.plain_keys,
+            encrypted_disks: self.encrypted_disks,
             client_timeout: self.client_timeout,
             sites: self.sites.clone(),
         }

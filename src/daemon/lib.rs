@@ -311,8 +311,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
     let (server, streams, service) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
-    let Service { multipart: uploads, shutdown, .. } = service;
-    spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(uploads, wall));
+    let shutdown = service().shutdown;
+    spawn_on(&arbiters[0].handle(), move || jobs::expire(service()));
     let expiring = store.clone();
     spawn_on(&arbiters[0].handle(), move || jobs::expire_covered_payloads(expiring));
     if let Some(renewer) = renewer {
@@ -456,12 +456,12 @@ fn serve(
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
-) -> Result<(ServerHandle, Streams, Service), StartError> {
+) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Send + use<>), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let (advertised, max_waiting) = (settings.address.clone(), settings.max_requests);
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
-    let (own_service, proxies) = (service(), config.trusted_proxies.clone());
+    let (own_service, proxies) = (service.clone(), config.trusted_proxies.clone());
     let relay = Relay::new(driver.clone(), config.relay_rate);
     let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
     actix_rt::spawn(keep_standbys(own_key(store), driver.routes().clone(), relayed));

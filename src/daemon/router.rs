@@ -27,6 +27,23 @@ pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: N
         http::note_kind(request.request());
         return http::admit(request, next).await;
     }
+    let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else { return dispatch(&guards, request, next).await };
+    let mut answer = match *request.method() {
+        Method::OPTIONS => ServiceResponse::new(request.into_parts().0, cors.preflight()),
+        // The native API takes no writes from other origins, so this is an unsigned request of an S3 client.
+        _ if !request.method().is_safe()
+            && guards.origins.check(request.head()).is_err()
+            && http::Site::of(request.request()).is_none() =>
+        {
+            Box::pin(s3::serve(request)).await?
+        }
+        _ => Box::pin(dispatch(&guards, request, next)).await?,
+    };
+    cors.apply(answer.headers_mut());
+    Ok(answer)
+}
+
+async fn dispatch(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     // The boxes keep the future of all other requests small.
     if let Some(site) = http::Site::of(request.request()) {
         let answer = Box::pin(site.serve()).await;

@@ -24,6 +24,7 @@ use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::grant::link::{self, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
+use gossip_cdn_schema::headers::{entity_tag, etag_of};
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
@@ -133,11 +134,24 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
     if status == StatusCode::PRECONDITION_FAILED && !may_read_target(request) {
         // The entity tag is the hash of the content.
         response.headers_mut().remove(header::ETAG);
+    } else if status == StatusCode::PRECONDITION_FAILED {
+        correct_etag(request, response.headers_mut());
     }
     // Programs such as wget send their password only when challenged. A browser would open a dialog instead of the page.
     let is_browser = || request.headers().get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
     if status == StatusCode::UNAUTHORIZED && !is_browser() {
         response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"gossip-cdn\""));
+    }
+}
+
+/// A failed precondition knows only the hash of the content, but an object may have another entity tag.
+fn correct_etag(request: &HttpRequest, headers: &mut HeaderMap) {
+    let blob = KeyPath::of(request).map(|path| path.id()).or_else(|_| BlobId::of(request));
+    if let Some(found) = blob.ok().and_then(|blob| service_of(request).ok()?.find_live(blob).ok()?)
+        && headers.get(header::ETAG).is_some_and(|told| *told == entity_tag(&found.payload.hash))
+        && let Ok(tag) = HeaderValue::try_from(etag_of(&found.payload))
+    {
+        headers.insert(header::ETAG, tag);
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod keys;
 pub(crate) mod objects;
+pub(crate) mod versions;
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
@@ -12,6 +13,7 @@ use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::buckets::documents::{Policy, PublicUploads};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{BucketUsage, KeyQuery, ListedObject};
@@ -57,6 +59,11 @@ pub(crate) struct BucketChange {
     max_bytes: Option<String>,
     /// The most objects that the bucket may hold. `none` removes this quota.
     max_objects: Option<String>,
+    /// For how long to keep overwritten and deleted objects: a number of days such as `30d`, or `forever`. `off` keeps no
+    /// further versions.
+    keep_versions: Option<String>,
+    /// Whether a key that may upload may also make its objects public, with the ACL `public-read`.
+    public_uploads: Option<bool>,
     /// The consistency mode. Only an empty bucket can become strong.
     #[param(inline)]
     consistency: Option<Consistency>,
@@ -178,6 +185,16 @@ impl BucketChange {
             None if !self.prefix.is_empty() => return invalid("The prefix parameter needs the public parameter."),
             None => {}
         }
+        if self.public == Some(false) && self.prefix.is_empty() {
+            config.set_document(None::<&Policy>);
+        }
+        if self.public == Some(false)
+            && config.policy().read.iter().any(|open| open.starts_with(&self.prefix) || self.prefix.starts_with(open))
+        {
+            return invalid("The bucket's policy makes this prefix public. Change the policy, or make the whole bucket private.");
+        }
+        self.public_uploads.inspect(|is_allowed| config.set_document(is_allowed.then_some(&PublicUploads {})));
+        self.keep_versions.as_deref().map_or(Ok(()), |text| versions::keep(config, text))?;
         if self.public == Some(false) && config.is_public(&self.prefix) {
             return invalid("This prefix is inside a public bucket or prefix. Make the wider one private instead.");
         }
@@ -224,8 +241,10 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         created: rfc3339(bucket.created),
         consistency: if service.barriers.is_strong(Resource::Bucket(&bucket.name))? { Consistency::Strong } else { Consistency::Eventual },
         public: bucket.config.is_public(""),
-        listable: bucket.config.is_listable,
-        public_prefixes: bucket.config.public.into_iter().filter(|prefix| !prefix.is_empty()).collect(),
+        listable: bucket.config.is_listable || bucket.config.may_all_list(""),
+        public_uploads: bucket.config.document::<PublicUploads>().is_some(),
+        keep_versions: versions::kept(&bucket.config),
+        public_prefixes: bucket.config.public_prefixes().into_iter().filter(|prefix| !prefix.is_empty()).collect(),
         name: bucket.name,
     })
 }

@@ -41,7 +41,7 @@ pub(crate) fn problem(error: &Error) -> Problem {
         K::Forbidden | K::QuotaExceeded => new(StatusCode::FORBIDDEN),
         K::NotFound | K::UnknownBucket | K::UnknownUpload => new(StatusCode::NOT_FOUND),
         K::Timeout => new(StatusCode::REQUEST_TIMEOUT),
-        K::Conflict | K::BucketNotEmpty => new(StatusCode::CONFLICT),
+        K::Conflict | K::BucketNotEmpty | K::BucketState => new(StatusCode::CONFLICT),
         K::Deleted(version) => new(StatusCode::GONE).header("Version", version).member("version", version),
         K::Precondition(None) => new(StatusCode::PRECONDITION_FAILED),
         K::Precondition(Some(current)) => new(StatusCode::PRECONDITION_FAILED).header("ETag", entity_tag(&current)),

@@ -182,6 +182,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(buckets::make_bucket);
     routes.add(buckets::change_bucket);
     routes.add(buckets::remove_bucket);
+    routes.add(buckets::versions::restore_folder);
     // Last, so that a key never hides another route.
     routes.add(objects::read_object);
     routes.add(objects::put_object);

@@ -1,7 +1,7 @@
 //! Serves a bucket as a static web site.
 //!
 //! 1. A path that names an object returns that object. A path that names a folder but lacks the final slash is
-//!    redirected, for example from `/docs` to `/docs/`.
+//!    redirected, for example from `/docs` to `/docs/`, unless a program without a key asks at the node's own name.
 //! 2. A folder returns its `index.html`, or a list of its files if it has no `index.html`. With `?zip`, a folder
 //!    returns a zip archive of its files.
 //! 3. Any other path gets status 404, with the bucket's `404.html` as the body if there is such an object.
@@ -29,6 +29,7 @@ use crate::auth;
 use crate::auth::may::Target as _;
 use crate::blobs::download::{self, DownloadQuery, is_set};
 use crate::buckets::keys::KeyPath;
+use crate::syntax::accept;
 
 /// The query of a folder.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -67,7 +68,13 @@ async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, policy: 
     let winner = service.find_live(blob)?;
     if winner.is_none() {
         service.barriers.after_miss(&auth::freshness(request), path.resource()).await?;
-        if !has_object(service, path)? && has_folder(service, &path.with_key(format!("{}/", path.key)))? {
+        // To a program without a key, a URL without a query is one of S3, and a folder is no object.
+        let is_navigation =
+            accept::form(request.headers()) == accept::Form::Html || policy == ContentPolicy::Site || request.uri().query().is_some();
+        if (is_navigation || auth::principal(request).require_key().is_ok() && service.settings.is_locked)
+            && !has_object(service, path)?
+            && has_folder(service, &path.with_key(format!("{}/", path.key)))?
+        {
             return Ok(add_slash(request));
         }
     }

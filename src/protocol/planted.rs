@@ -174,6 +174,14 @@ bugs! {
     VisibleEarly = "visible-early",
     /// A client can write any payload under the GUID of a key.
     KeyUnchecked = "key-unchecked",
+    /// A write in a bucket with versioning does not archive the version that it replaces.
+    VersionNotArchived = "version-not-archived",
+    /// A store releases the bytes of a replaced version before it has the archived record.
+    ArchiveNotAwaited = "archive-not-awaited",
+    /// The coordinator ignores retentions and legal holds.
+    LockIgnored = "lock-ignored",
+    /// The latest clock of a majority tells the time, instead of the earliest.
+    LatestClockTrusted = "latest-clock-trusted",
     /// A node changes its relays without a new incarnation number.
     RelaysWithoutIncarnation = "relays-without-incarnation",
 }

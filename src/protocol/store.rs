@@ -15,6 +15,7 @@ use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, first_key};
 use crate::model::keeping::{LocalCopy, Names, Space};
 use crate::model::layout::Layout;
+use crate::model::object::archive::ObjectVersionId;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::sketch::SketchHasher;
@@ -119,7 +120,16 @@ pub trait Store {
     /// All committed pins. Read once at a start.
     fn pins(&self) -> Result<Vec<Pin>, StoreError>;
 
-    /// Whether a committed key of that bucket, other than its settings, is live.
+    /// The ids of at most `limit` committed archived versions of a key, the newest first.
+    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
+        let records = self.records(first_key(KeyHash(0)), usize::MAX, usize::MAX)?;
+        let winners = records.iter().filter(|(at, _)| at.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner()?.object());
+        let mut objects: Vec<_> = winners.filter(|object| object.is_archived() && object.bucket == bucket && object.key == key).collect();
+        objects.sort_by_key(|object| object.written());
+        Ok(objects.iter().rev().take(limit).map(|object| object.version_id()).collect())
+    }
+
+    /// Whether a committed key of that bucket, other than its settings, is live or has an archived version.
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError>;
 
     /// The message history.

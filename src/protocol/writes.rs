@@ -231,8 +231,8 @@ impl Writes {
                 );
             }
             WritePurpose::Barrier(round, asked) => {
-                let slot = if let Some(Answer::Barrier(answer)) = answer { answer.slot } else { None };
-                self.barriers.on_answer(round, (peer, asked), slot, cx.now.instant);
+                let vote = if let Some(Answer::Barrier(answer)) = answer { answer.slot.map(|slot| (slot, answer.time)) } else { None };
+                self.barriers.on_answer(round, (peer, asked), vote, cx.now.instant);
             }
         }
     }

@@ -99,7 +99,7 @@ impl Call {
         self.principal.borrow().clone()
     }
 
-    async fn secret_of(&self, access_key: &str) -> Result<SecretKey, ApiError> {
+    pub(super) async fn secret_of(&self, access_key: &str) -> Result<SecretKey, ApiError> {
         let found = self.service.find_key(access_key).await?;
         if let Err(why) = found {
             Box::pin(self.on_invalid_id(access_key, why)).await;
@@ -120,14 +120,7 @@ impl Call {
     /// Runs after the signature was checked, and before `s3s` reads the body.
     async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), ApiError> {
         let (operation, bucket) = (asked.s3_op().name(), asked.s3_path().get_bucket_name());
-        let signer = asked.credentials().and(self.access_key.get()).map(|key| key.principal.clone());
-        self.identify(signer.as_ref(), operation)?;
-        validation::check_operation(self, operation, signer.is_some())?;
-        let is_proven = signer.is_some() && self.service.settings.is_locked;
-        self.principal.replace(signer.unwrap_or_else(|| self.service.anonymous()));
-        if !is_proven {
-            self.pass_guards()?;
-        }
+        let is_proven = self.log_in(asked.credentials().is_some(), operation)?;
         let key = asked.s3_path().get_object_key();
         let allowed = self.authorize(operation, bucket, key).await;
         let is_public = PUBLIC.contains(&operation) && matches!(allowed, Ok(Exposure::Public));
@@ -137,6 +130,7 @@ impl Call {
         if let Some(bucket) = bucket {
             self.bucket_name.get_or_init(|| bucket.to_owned());
         }
+        key.map(|key| self.key.get_or_init(|| key.to_owned()));
         if ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"].contains(&operation) {
             validation::check_plain(self)?;
         }
@@ -148,13 +142,31 @@ impl Call {
         for name in self.service.settings.buckets.iter().filter(|name| key.is_none() && bucket.is_none_or(|bucket| bucket == *name)) {
             self.service.buckets.make_if_unknown(&Principal::Admin, name).await?;
         }
-        if xml::OPERATIONS.contains(&operation) {
+        if xml::is_body_of(operation) {
             Box::pin(xml::receive(self, operation)).await?;
         }
         if let Some(id) = self.parameter("uploadId").filter(|_| FORWARDED.contains(&operation)) {
             let completes = asked.s3_path().as_object().filter(|_| operation == "CompleteMultipartUpload");
             Box::pin(forward::pass_on(self, id, completes)).await?;
         }
+        Ok(())
+    }
+
+    /// Sets the sender of a request whose signature is right or absent. Returns whether that proves who it is.
+    fn log_in(&self, is_signed: bool, operation: &str) -> Result<bool, ApiError> {
+        let signer = self.access_key.get().filter(|_| is_signed).map(|key| key.principal.clone());
+        self.identify(signer.as_ref(), operation)?;
+        validation::check_operation(self, operation, signer.is_some())?;
+        let is_proven = signer.is_some() && self.service.settings.is_locked;
+        self.principal.replace(signer.unwrap_or_else(|| self.service.anonymous()));
+        if is_proven { Ok(true) } else { self.pass_guards().map(|()| false) }
+    }
+
+    /// Like [`Self::admit`], for a form whose signature is right or absent. It needs the same right as a PutObject.
+    pub(super) async fn admit_form(&self, is_signed: bool, bucket: &str, key: &str) -> Result<(), ApiError> {
+        self.log_in(is_signed, "PostObject")?;
+        self.authorize("PutObject", Some(bucket), Some(key)).await?;
+        self.bucket_name.get_or_init(|| bucket.to_owned());
         Ok(())
     }
 
@@ -192,7 +204,7 @@ impl Call {
 }
 
 /// Converts an error of the access check. The usual advice to send a key with curl is of no use to an S3 client.
-fn refusal(error: Error) -> ApiError {
+pub(super) fn refusal(error: Error) -> ApiError {
     if matches!(error, Error::Denied(Denial::NoKey)) {
         return api_error!(AccessDenied, "This request must be signed with an access key.");
     }

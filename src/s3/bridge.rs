@@ -30,6 +30,7 @@ use send_wrapper::SendWrapper;
 use super::checksums::NO_MEMORY;
 use super::errors::{ApiError, api_error, code_in};
 use super::frames::Reframer;
+use super::write::form;
 use super::xml::MAX_XML;
 use super::{Api, Call, caching, validation};
 
@@ -56,6 +57,9 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         service,
         guards,
         bucket_name: OnceCell::new(),
+        key: OnceCell::new(),
+        form: OnceCell::new(),
+        told: RefCell::default(),
         access_key: OnceCell::new(),
         principal: RefCell::default(),
         freshness: OnceCell::new(),
@@ -99,21 +103,42 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
         return Err(api_error!(InvalidRequest, "An OPTIONS request needs the header Access-Control-Request-Method."));
     }
     validation::validate(call)?;
+    if let Some(bucket) = validation::bucket_of_form(&call.request) {
+        // Whoever may post a form may learn why it was refused.
+        call.is_shared.set(true);
+        let answer = Box::pin(form::post_object(call, &bucket)).await;
+        if let Err(ApiError(error)) = &answer {
+            call.check_login(Some(error.code().as_str().to_owned())).await?;
+        }
+        call.answer.set(Some(answer?));
+        return Ok(s3s::HttpResponse::default());
+    }
     let api = Api(SendWrapper::new(Rc::clone(call)));
     let mut service = S3ServiceBuilder::new(api.clone());
     service.set_auth(api.clone());
     service.set_access(api.clone());
     service.set_host(api);
     service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
-    let answer = service.build().call(incoming(call)?).await.map_err(|error| Error::internal(format_args!("{error:?}")))?;
+    let (service, failed) = (service.build(), |error| Error::internal(format_args!("{error:?}")));
+    let target = call.request.uri().path_and_query().map_or("/", |target| target.as_str());
+    let mut answer = service.call(incoming(call, target)?).await.map_err(failed)?;
+    if let Some(target) = code_in(&answer).filter(|code| code == "SignatureDoesNotMatch").and_then(|_| as_boto3_signs(call)) {
+        answer = Box::pin(service.call(incoming(call, &target)?)).await.map_err(failed)?;
+    }
     if !answer.status().is_success() {
         Box::pin(call.check_login(code_in(&answer))).await?;
     }
     Ok(answer)
 }
 
-fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, ApiError> {
-    let target = call.request.uri().path_and_query().map_or("/", |target| target.as_str());
+/// With SigV2, boto3 signs the path of a bucket with a final slash, but sends it without. Both mean the same.
+fn as_boto3_signs(call: &Call) -> Option<String> {
+    let (path, is_v2) = (call.request.path(), call.header("authorization").is_some_and(|text| text.starts_with("AWS ")));
+    let names_bucket = path.len() > 1 && path.matches('/').count() == 1 && validation::bucket_in_host(&call.request).is_none();
+    (is_v2 && names_bucket).then(|| format!("{path}/?{}", call.request.query_string()).trim_end_matches('?').to_owned())
+}
+
+fn incoming(call: &Rc<Call>, target: &str) -> Result<s3s::HttpRequest, ApiError> {
     let head = http1::Request::builder().method(call.request.method().as_str()).uri(target);
     let headers = call.request.headers();
     let head = headers.keys().fold(head, |head, name| {
@@ -150,9 +175,8 @@ fn body_of(call: Rc<Call>) -> StreamingBlob {
 }
 
 fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
-    if let Some(code) = code_in(&answer) {
-        request::note(&call.request, |details| details.error = Some(code));
-    }
+    let code = code_in(&answer);
+    code.as_ref().inspect(|code| request::note(&call.request, |details| details.error = Some((*code).clone())));
     let (mut head, body) = answer.into_parts();
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let length = head.headers.remove("content-length").and_then(|length| length.to_str().ok()?.parse().ok());
@@ -160,15 +184,13 @@ fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
     for (name, value) in &head.headers {
         answer.append_header((name.as_str(), value.as_bytes()));
     }
-    protect(call, &mut answer, head.headers.get("content-type").and_then(|value| value.to_str().ok()).unwrap_or_default());
-    answer.insert_header(("x-amz-request-id", request::id_of(&call.request)));
-    if call.copies.get() == Some(1) {
-        answer.insert_header(ONE_COPY);
-    }
-    answer.extensions_mut().insert(request::LowercaseHeaders);
+    finish(call, &mut answer, head.headers.get("content-type").and_then(|value| value.to_str().ok()).unwrap_or_default());
     match length {
         _ if status == StatusCode::NOT_MODIFIED => answer.finish(),
         Some(length) => answer.body(SizedStream::new(length, body.map_err(io::Error::other))),
+        None if code.is_some() => {
+            answer.body(call.detailed(&code.unwrap_or_default(), &String::from_utf8_lossy(&body.bytes().unwrap_or_default())))
+        }
         None => answer.body(amended(call, body.bytes().unwrap_or_default())),
     }
 }
@@ -181,6 +203,19 @@ fn amended(call: &Call, xml: Bytes) -> Bytes {
     }
     // A parser would read a carriage return in a key as a line feed (XML 1.0 section 2.11).
     if xml.contains(&b'\r') { String::from_utf8_lossy(&xml).replace('\r', "&#13;").into() } else { xml }
+}
+
+/// Adds the headers that every answer has.
+pub(super) fn finish(call: &Call, answer: &mut HttpResponseBuilder, media_type: &str) {
+    protect(call, answer, media_type);
+    for (name, value) in call.told.borrow().iter() {
+        answer.insert_header((*name, value.as_str()));
+    }
+    answer.insert_header(("x-amz-request-id", request::id_of(&call.request)));
+    if call.copies.get() == Some(1) {
+        answer.insert_header(ONE_COPY);
+    }
+    answer.extensions_mut().insert(request::LowercaseHeaders);
 }
 
 /// Keeps the scripts in an object off the node's origin, and lets other origins read what is meant for them.

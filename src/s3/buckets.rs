@@ -1,16 +1,22 @@
-//! Implements the S3 bucket operations and access control lists (ACLs).
-//!
-//! Only the canned ACLs `private` and `public-read` are supported. Objects inherit the ACL of their bucket.
+//! Implements the S3 bucket operations. Each submodule implements one kind of setting.
+
+pub(crate) mod acl;
+pub(crate) mod cors;
+pub(crate) mod encryption;
+pub(crate) mod lifecycle;
+pub(crate) mod policy;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::archive::Versioning;
+use gossip_cdn_protocol::model::object::lock::LockSettings;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Principal, Resource};
+use gossip_cdn_service::buckets::documents::Document;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
-use super::read::find;
 use super::{Answer, Call, REGION, timestamp};
 
 /// Most buckets of a page, as in S3.
@@ -35,23 +41,19 @@ impl Call {
         dto::Owner { display_name: Some(id.clone()), id: Some(id) }
     }
 
-    /// Whether the request's canned access control list is the public one.
-    fn wants_public(&self) -> Result<bool, ApiError> {
-        match self.header("x-amz-acl") {
-            Some("private") => Ok(false),
-            Some("public-read") => Ok(true),
-            _ => Err(api_error!(NotImplemented, "Only the canned ACLs private and public-read are supported.")),
-        }
+    /// Changes the settings of a bucket.
+    pub(super) async fn configure<T: Default>(&self, bucket: &str, change: impl Fn(&mut BucketConfig)) -> Answer<T> {
+        let change = |config: &mut BucketConfig| {
+            change(config);
+            Ok(())
+        };
+        self.service.buckets.configure(bucket, change).await?;
+        Ok(S3Response::new(T::default()))
     }
 
-    async fn grants(&self, bucket: &str, key: &str) -> Result<Vec<dto::Grant>, ApiError> {
-        let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
-            grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
-            permission: Some(dto::Permission::from_static(permission)),
-        };
-        let everybody = Some("http://acs.amazonaws.com/groups/global/AllUsers".to_owned());
-        let public = self.bucket(bucket).await?.config.is_public(key).then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
-        Ok(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
+    /// Sets or removes one setting of a bucket.
+    pub(super) async fn store<T: Default>(&self, bucket: &str, document: Option<impl Document>) -> Answer<T> {
+        self.configure(bucket, |config| config.set_document(document.as_ref())).await
     }
 }
 
@@ -70,14 +72,22 @@ pub(super) async fn list_buckets(call: &Call, input: dto::ListBucketsInput) -> A
 pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) -> Answer<dto::CreateBucketOutput> {
     let name = &input.bucket;
     Object::new(name, "").validate().map_err(Error::Object)?;
-    if input.object_lock_enabled_for_bucket == Some(true) {
-        return Err(api_error!(NotImplemented, "This node does not support Object Lock."));
-    }
-    let is_public = input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
-    if is_public {
+    let (is_public, has_locks) =
+        (call.wants_public(&BucketConfig::default())? == Some(true), input.object_lock_enabled_for_bucket == Some(true));
+    if is_public || has_locks {
         call.may(Right::Admin, Resource::Bucket(name))?;
     }
-    call.service.buckets.make(&call.principal(), name, |config| config.set_public("", is_public)).await?;
+    let change = |config: &mut BucketConfig| {
+        acl::apply(config, is_public);
+        config.versioning = has_locks.then_some(Versioning::Enabled);
+        config.set_document(has_locks.then_some(&LockSettings::default()));
+    };
+    if !call.service.buckets.make(&call.principal(), name, change).await? {
+        let config = call.bucket(name).await?.config;
+        if is_public && !config.is_public("") || has_locks && config.document::<LockSettings>().is_none() {
+            return Err(api_error!(BucketAlreadyOwnedByYou, "This bucket exists with other settings, which were not changed."));
+        }
+    }
     Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
 }
 
@@ -94,53 +104,4 @@ pub(super) async fn delete_bucket(call: &Call, input: dto::DeleteBucketInput) ->
 pub(super) async fn get_bucket_location(call: &Call, input: dto::GetBucketLocationInput) -> Answer<dto::GetBucketLocationOutput> {
     call.bucket(&input.bucket).await?;
     Ok(S3Response::new(dto::GetBucketLocationOutput { location_constraint: Some(dto::BucketLocationConstraint::from_static(REGION)) }))
-}
-
-/// Says that versioning is off.
-pub(super) async fn get_bucket_versioning(call: &Call, input: dto::GetBucketVersioningInput) -> Answer<dto::GetBucketVersioningOutput> {
-    call.bucket(&input.bucket).await.map(|_| S3Response::new(Default::default()))
-}
-
-/// Says that object lock is off.
-pub(super) async fn get_object_lock_configuration(
-    call: &Call,
-    input: dto::GetObjectLockConfigurationInput,
-) -> Answer<dto::GetObjectLockConfigurationOutput> {
-    call.bucket(&input.bucket).await.and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node does not support Object Lock.")))
-}
-
-pub(super) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -> Answer<dto::GetBucketAclOutput> {
-    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&input.bucket, "").await?), owner: Some(call.owner()) }))
-}
-
-pub(super) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
-    let is_public = call.wants_public()?;
-    let change = |config: &mut BucketConfig| {
-        config.set_public("", is_public);
-        Ok(())
-    };
-    call.service.buckets.configure(&input.bucket, change).await?;
-    Ok(S3Response::new(Default::default()))
-}
-
-pub(super) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
-    let dto::GetObjectAclInput { bucket, key, version_id, .. } = input;
-    find(call, &bucket, &key, version_id.as_deref()).await?;
-    Ok(S3Response::new(dto::GetObjectAclOutput {
-        grants: Some(call.grants(&bucket, &key).await?),
-        owner: Some(call.owner()),
-        request_charged: None,
-    }))
-}
-
-/// Succeeds if the object is already as the client wants it.
-pub(super) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
-    let dto::PutObjectAclInput { bucket, key, version_id, .. } = input;
-    // This operation needs the create right, but only reads.
-    call.service.barriers.before_read(call.freshness(), Resource::Bucket(&bucket)).await?;
-    find(call, &bucket, &key, version_id.as_deref()).await?;
-    if call.wants_public()? != call.bucket(&bucket).await?.config.is_public(&key) {
-        return Err(api_error!(NotImplemented, "Objects inherit the ACL of their bucket. Change the bucket's ACL, or use another bucket."));
-    }
-    Ok(S3Response::new(Default::default()))
 }

@@ -4,34 +4,32 @@
 //! 2. The exception is a `HEAD` with a signature in its `Authorization` header. S3 clients read an object's metadata
 //!    that way, so they get the stored `Cache-Control`. `Vary: Authorization` keeps the response from other clients.
 //! 3. A response to an unsigned request is never stored. Both APIs answer the same URLs, so a cache could otherwise
-//!    serve the XML listing that one client asked for to the visitors of a website.
+//!    serve the XML listing that one client asked for to the visitors of a website. Under a host name such as
+//!    `BUCKET.name` only this API answers, so this rule does not apply there.
 
 use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
-use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_service::auth::{Exposure, Principal, Resource};
+use gossip_cdn_service::auth::Exposure;
+use gossip_cdn_service::buckets::BucketConfig;
 
 use super::Call;
+use super::validation::bucket_in_host;
 
 /// The stored headers that control caching.
 pub(super) const CACHE_HEADERS: [&str; 2] = ["cache-control", "expires"];
 
 /// Lets a public object keep its caching headers, even if the client's key was enough to read it.
-pub(super) fn allow_if_public(call: &Call, object: &Object) {
-    // Most objects have no such header, so their bucket's settings need not be read.
+pub(super) fn allow_if_public(call: &Call, config: &BucketConfig, object: &Object) {
     let has_header = CACHE_HEADERS.iter().any(|name| object.headers.contains_key(*name));
-    let resource = Resource::Object(call.service.buckets.owner, &object.bucket, &object.key);
-    if (has_header || call.parameter("response-cache-control").is_some())
-        && call.service.allows(&Principal::Anonymous, Right::Read, resource)
-    {
+    if (has_header || call.parameter("response-cache-control").is_some()) && gossip_cdn_service::auth::is_public(config, object) {
         call.exposure.set(Exposure::Public);
     }
 }
 
 /// Sets the caching headers of a finished response.
 pub(super) fn restrict(call: &Call, headers: &mut HeaderMap) {
-    if call.access_key.get().is_none() {
+    if call.access_key.get().is_none() && bucket_in_host(&call.request).is_none() {
         headers.insert(header::CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
         headers.remove(header::EXPIRES);
         return;

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::model::object::TAG;
+use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Blobs};
@@ -15,7 +15,7 @@ use s3s::{S3Response, dto};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
 
-use super::checksums::{Algorithm, COMPOSITE, Checksummer, FULL, KIND, hex, with_checksum};
+use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Checksummer, FULL, KIND, hex, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
 use super::write::noted_tag;
@@ -27,11 +27,14 @@ pub(super) async fn complete_multipart_upload(
 ) -> Answer<dto::CompleteMultipartUploadOutput> {
     let (uploads, upload) = (&call.service.multipart, UploadId::read(&input.upload_id)?.upload);
     let lock = uploads.lock(upload).await;
-    let Completed { system_metadata, copies } = match uploads.completed(upload, &input.bucket, &input.key).await? {
+    let Completed { system_metadata, copies, written } = match uploads.completed(upload, &input.bucket, &input.key).await? {
         Some(completed) => completed,
         None => complete(call, &input, lock).await?,
     };
     call.copies.set(Some(copies));
+    let (object, size) =
+        call.service.buckets.object(&input.bucket, &input.key)?.map(|(_, payload)| (payload.object, payload.size)).unwrap_or_default();
+    call.tell_written(&object.unwrap_or_else(|| Object::new(&input.bucket, &input.key).into()), size, written)?;
     let (e_tag, checksum_type) = (noted_tag(&system_metadata), system_metadata.get(KIND).cloned().map(Into::into));
     let seen = call.request.connection_info();
     let location = Some(format!("{}://{}{}", seen.scheme(), seen.host(), call.request.uri().path()));
@@ -55,7 +58,8 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
     }
     if let Some((algorithm, sum)) = Algorithm::ALL.iter().find_map(|algorithm| Some((algorithm, call.header(algorithm.header())?))) {
         let kind = plan.object.system_metadata.remove(KIND).unwrap_or_else(|| if sum.contains('-') { COMPOSITE } else { FULL }.to_owned());
-        plan.object.system_metadata = [(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)].into();
+        plan.object.system_metadata.retain(|name, _| !name.starts_with(CHECKSUM));
+        plan.object.system_metadata.extend([(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)]);
     }
     let expected = Preconditions::of(call);
     let joining = join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal());

@@ -1,41 +1,36 @@
 //! Evaluates conditional S3 requests (`If-Match`, `If-None-Match` and related headers) for reads and writes.
 
-use std::time::SystemTime;
-
 use gossip_cdn_protocol::model::condition::{Condition, Precondition, Tag};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::WriteOptions;
 use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome};
 use gossip_cdn_service::read::Found;
-use s3s::dto::{Timestamp, TimestampFormat};
+use s3s::dto::Timestamp;
 
-use super::Call;
 use super::errors::ApiError;
-use super::read::tag_of;
+use super::{Call, wall_time};
 
-/// The tags in a header. S3 also takes tags without their quotation marks.
-fn tags_in(header: &str) -> impl Iterator<Item = &str> {
-    header.split(',').map(|named| named.trim().trim_start_matches("W/").trim_matches('"'))
-}
-
-/// Whether a header names that tag.
-fn names(header: &str, tag: &str) -> bool {
-    header == "*" || tags_in(header).any(|named| named == tag)
+/// The tags in a header. S3 also takes tags without their quotation marks. Weak ones count only if they are allowed.
+fn tags_in(header: &str, allows_weak: bool) -> Vec<Tag> {
+    let tags = header.split(',').map(str::trim).filter(|tag| allows_weak || !tag.starts_with("W/"));
+    tags.map(|tag| Tag::S3(tag.trim_start_matches("W/").trim_matches('"').to_owned())).collect()
 }
 
 /// Judges the headers whose names follow `prefix`, in the order of RFC 9110 section 13.2.2. Returns whether the object
 /// differs from the one that the client has.
 pub(super) fn is_modified(call: &Call, prefix: &str, found: &Found) -> Result<bool, ApiError> {
     let header = |name: &str| if prefix.is_empty() { call.header(name) } else { call.header(&[prefix, name].concat()) };
-    let is_named = |name| header(name).map(|header| names(header, tag_of(&found.payload).value()));
+    let is_named = |name, allows_weak| {
+        header(name).map(|header| header == "*" || tags_in(header, allows_weak).iter().any(|tag| tag.names(&found.payload)))
+    };
     let date = |name| httpdate::parse_http_date(header(name)?).ok();
     let conditions = ReadConditions {
-        if_match: is_named("if-match"),
-        if_none_match: is_named("if-none-match"),
+        if_match: is_named("if-match", false),
+        if_none_match: is_named("if-none-match", true),
         if_unmodified_since: date("if-unmodified-since"),
         if_modified_since: date("if-modified-since"),
     };
-    match conditions.evaluate(found.version.stamp, call.now()) {
+    match conditions.evaluate(found.written(), call.now()) {
         ReadOutcome::Failed => Err(ApiError::precondition()),
         outcome @ (ReadOutcome::Proceed | ReadOutcome::NotModified) => Ok(outcome == ReadOutcome::Proceed),
     }
@@ -58,13 +53,12 @@ impl<'a> Preconditions<'a> {
 
     /// The options of a write with these preconditions.
     pub(super) fn options(&self, call: &Call) -> WriteOptions {
-        let tags = |header| tags_in(header).map(|tag| Tag::S3(tag.to_owned())).collect();
         let preconditions = [
-            self.tag.map(|header| if header == "*" { Precondition::Exists } else { Precondition::HasTag(tags(header)) }),
-            self.other_tag.map(|header| if header == "*" { Precondition::Absent } else { Precondition::LacksTag(tags(header)) }),
+            self.tag.map(|header| if header == "*" { Precondition::Exists } else { Precondition::HasTag(tags_in(header, false)) }),
+            self.other_tag.map(|header| if header == "*" { Precondition::Absent } else { Precondition::LacksTag(tags_in(header, true)) }),
             // No object has a negative size, or a date before 1970.
             self.size.map(|size| Precondition::Size(size.try_into().unwrap_or(u64::MAX))),
-            self.modified.as_ref().map(|modified| Precondition::ModifiedAt(second_of(modified).unwrap_or(u64::MAX))),
+            self.modified.as_ref().map(|modified| Precondition::ModifiedAt(wall_time(modified).map_or(u64::MAX, |time| time.0 / 1000))),
         ];
         WriteOptions {
             condition: Condition(preconditions.into_iter().flatten().collect()),
@@ -74,14 +68,6 @@ impl<'a> Preconditions<'a> {
             ..WriteOptions::default()
         }
     }
-}
-
-/// The seconds since 1970.
-fn second_of(time: &Timestamp) -> Option<u64> {
-    let mut date = Vec::new();
-    time.format(TimestampFormat::HttpDate, &mut date).ok()?;
-    let time = httpdate::parse_http_date(str::from_utf8(&date).ok()?).ok()?;
-    Some(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
 
 /// Why an object was not written. S3 answers `If-Match` with 404 if there is no object.

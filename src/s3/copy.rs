@@ -11,15 +11,19 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::Payload;
-use gossip_cdn_protocol::model::object::{Object, TAG, UPLOAD};
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::buckets::documents::{Document as _, Tags};
 use gossip_cdn_service::read::Found;
 use s3s::{S3Response, dto};
 
-use super::checksums::{Algorithm, COMPOSITE, Intake, KIND, Metadata, with_checksum};
+use super::buckets::encryption;
+use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Intake, KIND, Metadata, with_checksum};
 use super::conditions::is_modified;
 use super::errors::{ApiError, api_error};
+use super::layout::PARTS;
 use super::read::{find, metadata_of, tag_of};
 use super::write::{described, noted_tag, publish, put};
 use super::{Answer, Call, forward, timestamp};
@@ -31,12 +35,25 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
     let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = input;
     let requested = described(call, &bucket, &key).await?;
     let keeps_headers = metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE);
-    let describe = |source: &Payload| match source.object.as_deref().filter(|_| keeps_headers) {
-        Some(object) => (Object { headers: object.headers.clone(), ..requested.0.clone() }, source.media_type.clone()),
-        None => requested.clone(),
+    let keeps_tags = call.wish("x-amz-tagging-directive") != Some("REPLACE");
+    let describe = |source: &Payload| {
+        let (mut object, mut media_type) = requested.clone();
+        if let Some(original) = source.object.as_deref().filter(|_| keeps_headers) {
+            (object.headers, media_type) = (original.headers.clone(), source.media_type.clone());
+        }
+        if keeps_tags {
+            object.system_metadata.remove(Tags::NAME);
+            object.system_metadata.extend(metadata_of(source).get(Tags::NAME).map(|tags| (Tags::NAME.to_owned(), tags.clone())));
+        }
+        (object, media_type)
     };
     let found = find_source(call, &copy_source).await?;
-    if keeps_headers && found.blob == call.service.buckets.id(&bucket, &key) {
+    let source_id = found.payload.object.as_ref().map(|object| object.version_id()).filter(|id| *id != ObjectVersionId::Null);
+    source_id.inspect(|id| call.tell("x-amz-copy-source-version-id", id));
+    let names_version = matches!(copy_source, dto::CopySource::Bucket { version_id: Some(_), .. });
+    let changes =
+        !keeps_headers || names_version || ["x-amz-storage-class", encryption::HEADER].iter().any(|name| call.wish(name).is_some());
+    if !changes && found.blob == call.service.buckets.id(&bucket, &key) {
         return Err(api_error!(InvalidRequest, "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."));
     }
     let system_metadata = if let Some(system_metadata) = refer_to(call, &found, describe(&found.payload)).await? {
@@ -55,6 +72,8 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
 /// Makes the copy without reading the source, and returns its entity tag and checksum. `None` if it must be read.
 async fn refer_to(call: &Call, source: &Found, (mut object, media_type): (Object, String)) -> Result<Option<Metadata>, ApiError> {
     let (blobs, mut system_metadata) = (&call.service.blobs, metadata_of(&source.payload).clone());
+    // The rest belongs to the source: its version, its locks, its ACL, and the upload that has made it.
+    system_metadata.retain(|name, _| name == TAG || name == PARTS || name.starts_with(CHECKSUM));
     source.release();
     // A copy that will be refused must not make this node fetch its source.
     blobs.check_size(source.payload.size)?;
@@ -70,9 +89,7 @@ async fn refer_to(call: &Call, source: &Found, (mut object, media_type): (Object
         }
         return Ok(None);
     };
-    // Otherwise this write would count as a repeat of that upload's completion, and would not be charged.
-    system_metadata.remove(UPLOAD);
-    object.system_metadata = system_metadata.clone();
+    object.system_metadata.extend(system_metadata.clone());
     publish(call, (object, media_type), stored).await?;
     system_metadata.insert(TAG.to_owned(), tag_of(&source.payload).value().to_owned());
     Ok(Some(system_metadata))

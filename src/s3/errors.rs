@@ -1,6 +1,8 @@
 //! Maps service errors to S3 error codes and HTTP statuses.
 
 use gossip_cdn_protocol::model::object::ObjectError;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::page::Text;
 use gossip_cdn_server::request;
 use gossip_cdn_service::{Error, ErrorKind};
 use http1::StatusCode;
@@ -20,6 +22,21 @@ macro_rules! api_error {
 }
 pub(crate) use api_error;
 
+/// The message of an error that `s3s` raises without one.
+const WRONG_SIGNATURE: &str = "The signature does not match. Check the secret key, and that no proxy changes the request.";
+
+/// An error with a code that `s3s` may not know.
+pub(super) fn custom(code: &'static str, status: StatusCode, sentence: String) -> ApiError {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), sentence);
+    error.set_status_code(status);
+    ApiError(error)
+}
+
+/// The error for a setting that a bucket does not have.
+pub(super) fn missing(code: &'static str, setting: &str) -> ApiError {
+    custom(code, StatusCode::NOT_FOUND, format!("This bucket has no {setting}."))
+}
+
 impl ApiError {
     pub(super) fn no_bucket() -> Self {
         api_error!(NoSuchBucket, "There is no bucket of that name. Create it first.")
@@ -27,6 +44,14 @@ impl ApiError {
 
     pub(super) fn no_key() -> Self {
         api_error!(NoSuchKey, "The bucket has no object with that key.")
+    }
+
+    pub(super) fn no_version() -> Self {
+        api_error!(NoSuchVersion, "The key has no version with that id.")
+    }
+
+    pub(super) fn wrong_signature() -> Self {
+        api_error!(SignatureDoesNotMatch, "{WRONG_SIGNATURE}")
     }
 
     pub(super) fn precondition() -> Self {
@@ -39,6 +64,9 @@ impl<E: Into<Error>> From<E> for ApiError {
         use ErrorKind as K;
         use S3ErrorCode as Code;
         let error = error.into();
+        if matches!(error, Error::UnknownVersion) {
+            return Self::no_version();
+        }
         let (kind, name, sentence) = error.describe();
         error.cause().inspect(|cause| request::log_cause(name, cause, kind == K::Internal));
         let (code, status) = match kind {
@@ -47,6 +75,7 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::Precondition(_) => return Self::precondition(),
             K::UnknownUpload => (Code::NoSuchUpload, StatusCode::NOT_FOUND),
             K::BucketNotEmpty => (Code::BucketNotEmpty, StatusCode::CONFLICT),
+            K::BucketState => (Code::InvalidBucketState, StatusCode::CONFLICT),
             K::Invalid | K::Conflict | K::UnsupportedCoding => (Code::InvalidRequest, StatusCode::BAD_REQUEST),
             K::InvalidObject(ObjectError::Bucket) => (Code::InvalidBucketName, StatusCode::BAD_REQUEST),
             K::InvalidObject(ObjectError::HeadersTooLarge) => (Code::MetadataTooLarge, StatusCode::BAD_REQUEST),
@@ -80,6 +109,33 @@ pub(super) fn code_in(answer: &s3s::HttpResponse) -> Option<String> {
 }
 
 impl Call {
+    /// Adds to an error document the elements that S3 sends with its code. Some clients depend on them.
+    pub(super) fn detailed(&self, code: &str, xml: &str) -> String {
+        let (bucket, key) = (self.bucket_name.get().map(String::as_str), self.key.get().map(String::as_str));
+        let told = self.told.borrow();
+        let size = told.iter().find_map(|(name, range)| range.strip_prefix("bytes */").filter(|_| *name == "content-range"));
+        let (time, condition) = (
+            rfc3339(self.now()),
+            ["If-Match", "If-None-Match", "If-Unmodified-Since"].into_iter().find(|name| self.header(name).is_some()),
+        );
+        let elements: &[(&str, Option<&str>)] = match code {
+            "NoSuchBucket" | "BucketNotEmpty" | "BucketAlreadyOwnedByYou" | "InvalidBucketName" => &[("BucketName", bucket)],
+            "NoSuchBucketPolicy" | "NoSuchCORSConfiguration" | "NoSuchLifecycleConfiguration" | "NoSuchTagSet" => &[("BucketName", bucket)],
+            "NoSuchKey" => &[("Key", key)],
+            "NoSuchVersion" => &[("Key", key), ("VersionId", self.parameter("versionId"))],
+            "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => &[("UploadId", self.parameter("uploadId"))],
+            "InvalidRange" => &[("RangeRequested", self.header("range")), ("ActualObjectSize", size)],
+            "PreconditionFailed" => &[("Condition", condition)],
+            "MethodNotAllowed" => &[("Method", Some(self.request.method().as_str()))],
+            "RequestTimeTooSkewed" => &[("RequestTime", self.header("x-amz-date").or(self.header("date"))), ("ServerTime", Some(&time))],
+            "SignatureDoesNotMatch" if !xml.contains("<Message>") => &[("Message", Some(WRONG_SIGNATURE))],
+            _ => &[],
+        };
+        let printable = elements.iter().filter_map(|(name, text)| Some((name, text.filter(|text| !text.contains(char::is_control))?)));
+        let elements: String = printable.map(|(name, text)| format!("<{name}>{}</{name}>", Text(text))).collect();
+        xml.replacen("</Error>", &(elements + "</Error>"), 1)
+    }
+
     /// The error with the id under which the log has the request.
     pub(super) fn with_request_id(&self, ApiError(mut error): ApiError) -> S3Error {
         error.set_request_id(request::id_of(&self.request));

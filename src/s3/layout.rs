@@ -10,7 +10,7 @@ use gossip_cdn_store::StoredPart;
 
 use super::checksums::{Algorithm, Metadata};
 
-const PARTS: &str = "parts";
+pub(super) const PARTS: &str = "parts";
 /// Longest text of the fact, in bytes. Every node keeps it.
 const MAX_TEXT: usize = 1024;
 

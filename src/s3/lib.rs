@@ -8,14 +8,15 @@
 //!    request, whatever its path: see [`is_s3`].
 //! 2. The response status is sent only after the operation has finished. In contrast, Amazon S3 may send 200 and then
 //!    an error, which some clients overlook.
-//! 3. An unsupported operation gets 501, and so does an unsupported option such as encryption.
+//! 3. An unsupported operation gets 501, and so does an unsupported option such as a client's own key.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `bridge`, `frames` | conversion between actix-web and `s3s` |
 //! | `validation`, `access`, `login` | request validation; signatures and access control; failed logins |
 //! | `xml`, `caching` | digests of XML request bodies; what shared caches may store |
-//! | `buckets`, `list` | buckets, and lists of their keys |
+//! | `buckets`, `list` | buckets with their ACLs, policies, CORS and lifecycle rules; lists of their keys |
+//! | `versions`, `tags` | versioning and object lock; tags |
 //! | `read`, `write`, `copy`, `conditions`, `checksums` | objects |
 //! | `multipart`, `completion`, `layout` | multipart uploads |
 //! | `forward` | requests that run at the node that has their bytes |
@@ -37,14 +38,18 @@ mod list;
 mod login;
 mod multipart;
 mod read;
+mod tags;
 mod validation;
+mod versions;
 mod write;
 mod xml;
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::fmt::Display;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
+use actix_web::http::header::HeaderMap;
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
@@ -63,7 +68,9 @@ use send_wrapper::SendWrapper;
 
 use self::access::On;
 pub use self::bridge::serve;
-use self::errors::ApiError;
+pub use self::buckets::cors::Cors;
+use self::buckets::{acl, cors, encryption, lifecycle, policy};
+use self::errors::{ApiError, api_error};
 pub use self::validation::{is_s3, may_be_forwarded};
 
 /// The region that the node names. Clients may sign for any.
@@ -83,6 +90,8 @@ struct Call {
     guards: Data<Guards>,
     /// The bucket that the request names, once it is authorized.
     bucket_name: OnceCell<String>,
+    /// The key that it names, likewise.
+    key: OnceCell<String>,
     /// The access key that the request names.
     access_key: OnceCell<KnownKey>,
     /// The sender: anonymous until its signature has been checked.
@@ -103,6 +112,10 @@ struct Call {
     memory: OnceCell<Permit>,
     /// The headers that follow the body. They can be taken once the body has been read.
     trailers: Cell<Option<s3s::TrailingHeaders>>,
+    /// The fields of a POST form, which take the place of the request's headers.
+    form: OnceCell<HeaderMap>,
+    /// Further headers of the answer.
+    told: RefCell<Vec<(&'static str, String)>>,
     /// An answer that replaces that of `s3s`.
     answer: Cell<Option<HttpResponse>>,
 }
@@ -132,12 +145,40 @@ operations! {
     buckets::head_bucket(HeadBucketInput) -> HeadBucketOutput: Read on PartOfBucket;
     buckets::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput: Delete on Bucket;
     buckets::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput: Read on PartOfBucket;
-    buckets::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput: Read on PartOfBucket;
-    buckets::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput: Read on PartOfBucket;
-    buckets::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput: Read on Bucket;
-    buckets::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput: Admin on Bucket;
-    buckets::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput: Read on Object;
-    buckets::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput: Create on Object;
+    acl::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput: Read on Bucket;
+    acl::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput: Admin on Bucket;
+    acl::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput: Read on Object;
+    acl::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput: Write on Object;
+    acl::get_public_access_block(GetPublicAccessBlockInput) -> GetPublicAccessBlockOutput: Read on Bucket;
+    acl::put_public_access_block(PutPublicAccessBlockInput) -> PutPublicAccessBlockOutput: Admin on Bucket;
+    acl::delete_public_access_block(DeletePublicAccessBlockInput) -> DeletePublicAccessBlockOutput: Admin on Bucket;
+    policy::get_bucket_policy(GetBucketPolicyInput) -> GetBucketPolicyOutput: Read on Bucket;
+    policy::put_bucket_policy(PutBucketPolicyInput) -> PutBucketPolicyOutput: Admin on Bucket;
+    policy::delete_bucket_policy(DeleteBucketPolicyInput) -> DeleteBucketPolicyOutput: Admin on Bucket;
+    policy::get_bucket_policy_status(GetBucketPolicyStatusInput) -> GetBucketPolicyStatusOutput: Read on Bucket;
+    cors::get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput: Read on Bucket;
+    cors::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput: Admin on Bucket;
+    cors::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput: Admin on Bucket;
+    encryption::get_bucket_encryption(GetBucketEncryptionInput) -> GetBucketEncryptionOutput: Read on Bucket;
+    encryption::put_bucket_encryption(PutBucketEncryptionInput) -> PutBucketEncryptionOutput: Admin on Bucket;
+    encryption::delete_bucket_encryption(DeleteBucketEncryptionInput) -> DeleteBucketEncryptionOutput: Admin on Bucket;
+    lifecycle::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput) -> GetBucketLifecycleConfigurationOutput: Read on Bucket;
+    lifecycle::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput) -> PutBucketLifecycleConfigurationOutput: Admin on Bucket;
+    lifecycle::delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput: Admin on Bucket;
+    tags::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput: Read on Bucket;
+    tags::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput: Admin on Bucket;
+    tags::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput: Admin on Bucket;
+    tags::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput: Read on Object;
+    tags::put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput: Write on Object;
+    tags::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput: Write on Object;
+    versions::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput: Read on PartOfBucket;
+    versions::put_bucket_versioning(PutBucketVersioningInput) -> PutBucketVersioningOutput: Admin on Bucket;
+    versions::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput: Read on PartOfBucket;
+    versions::put_object_lock_configuration(PutObjectLockConfigurationInput) -> PutObjectLockConfigurationOutput: Admin on Bucket;
+    versions::get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput: Read on Object;
+    versions::put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput: Write on Object;
+    versions::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput: Read on Object;
+    versions::put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput: Write on Object;
     list::list_objects(ListObjectsInput) -> ListObjectsOutput: Read on Listing;
     list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output: Read on Listing;
     list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput: Read on Listing;
@@ -145,7 +186,6 @@ operations! {
     read::get_object(GetObjectInput) -> GetObjectOutput: Read on Object;
     read::head_object(HeadObjectInput) -> HeadObjectOutput: Read on Object;
     read::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput: Read on Object;
-    read::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput: Read on Object;
     write::put_object(PutObjectInput) -> PutObjectOutput: Create on Object;
     copy::copy_object(CopyObjectInput) -> CopyObjectOutput: Create on Object;
     write::delete_object(DeleteObjectInput) -> DeleteObjectOutput: Delete on Object;
@@ -164,9 +204,24 @@ fn declared(operation: &str) -> Option<(&'static str, Right, On)> {
 }
 
 impl Call {
+    fn headers(&self) -> &HeaderMap {
+        self.form.get().unwrap_or(self.request.headers())
+    }
+
+    /// A header that asks for something. The AWS SDK for JavaScript moves those into the query of a presigned URL.
+    fn wish(&self, name: &str) -> Option<&str> {
+        let signed = self.parameter("X-Amz-Signature").into_iter().flat_map(|_| &self.parameters);
+        signed.rev().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str()).or_else(|| self.header(name))
+    }
+
+    /// Adds a header to the answer, even if that is an error. It replaces an earlier one of that name.
+    fn tell(&self, name: &'static str, value: impl Display) {
+        self.told.borrow_mut().push((name, value.to_string()));
+    }
+
     /// A header of the request, if it is text.
     fn header(&self, name: &str) -> Option<&str> {
-        str::from_utf8(self.request.headers().get(name)?.as_bytes()).ok()
+        str::from_utf8(self.headers().get(name)?.as_bytes()).ok()
     }
 
     /// A parameter of the request's query, decoded.
@@ -196,6 +251,16 @@ impl Call {
 /// A time in whole seconds, so that lists and headers agree.
 fn seconds(time: WallTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(time.0 / 1000)
+}
+
+fn wall_time(time: &Timestamp) -> Result<WallTime, ApiError> {
+    let mut text = Vec::new();
+    let text = time.format(dto::TimestampFormat::EpochSeconds, &mut text).ok().and_then(|()| String::from_utf8(text).ok());
+    let since = text.and_then(|text| Duration::try_from_secs_f64(text.parse::<f64>().ok()? + 0.0005).ok());
+    since
+        .and_then(|since| since.as_millis().try_into().ok())
+        .map(WallTime)
+        .ok_or_else(|| api_error!(InvalidArgument, "A date must be after 1970."))
 }
 
 fn timestamp(time: WallTime) -> Option<Timestamp> {

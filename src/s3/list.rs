@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
-use super::read::{NO_VERSION, tag};
+use super::read::tag;
 use super::{Answer, Call, forward, timestamp};
 
 /// Most entries of a page, as in S3.
@@ -59,19 +61,26 @@ impl Listing {
         self.text(&self.delimiter).filter(|delimiter| !delimiter.is_empty())
     }
 
-    async fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, ApiError> {
-        let (page, owner) =
-            (call.service.buckets.keys(call.freshness(), bucket, self.query(after)).await?, has_owners.then(|| call.owner()));
-        let listed = |object: ListedObject| dto::Object {
+    fn object(&self, object: ListedObject, owner: Option<dto::Owner>) -> dto::Object {
+        dto::Object {
             key: self.text(&object.key),
             e_tag: Some(tag(object.tag, &object.hash)),
             last_modified: timestamp(object.stamp.wall()),
             size: object.size.try_into().ok(),
-            owner: owner.clone(),
+            owner,
             storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),
             ..Default::default()
-        };
-        let folders = page.folders.iter().map(|folder| dto::CommonPrefix { prefix: self.text(folder) }).collect();
+        }
+    }
+
+    fn folders(&self, folders: &[String]) -> Vec<dto::CommonPrefix> {
+        folders.iter().map(|folder| dto::CommonPrefix { prefix: self.text(folder) }).collect()
+    }
+
+    async fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, ApiError> {
+        let (page, owner) =
+            (call.service.buckets.keys(call.freshness(), bucket, self.query(after)).await?, has_owners.then(|| call.owner()));
+        let (folders, listed) = (self.folders(&page.folders), |object| self.object(object, owner.clone()));
         Ok(AnswerPage { objects: page.objects.into_iter().map(listed).collect(), folders, next: page.next })
     }
 }
@@ -119,15 +128,35 @@ pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input)
     }))
 }
 
-/// Lists the winners, as S3 lists a bucket without versioning.
 pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVersionsInput) -> Answer<dto::ListObjectVersionsOutput> {
     let dto::ListObjectVersionsInput { bucket, encoding_type, key_marker, max_keys, version_id_marker, .. } = input;
-    let (listing, after) = (Listing::of(call, &bucket, max_keys).await?, key_marker.unwrap_or_default());
-    let page = listing.page(call, &bucket, &after, true).await?;
-    let version = |dto::Object { e_tag, key, last_modified, owner, size, .. }| {
-        let (is_latest, version_id) = (Some(true), Some(NO_VERSION.to_owned()));
-        dto::ObjectVersion { e_tag, key, last_modified, owner, size, is_latest, version_id, ..Default::default() }
-    };
+    let (listing, after, service) = (Listing::of(call, &bucket, max_keys).await?, key_marker.unwrap_or_default(), &call.service);
+    service.authorize_private(&call.principal(), Right::Read, Resource::Listing(service.buckets.owner, &bucket, &listing.prefix))?;
+    let after_id = version_id_marker.as_deref().filter(|id| !id.is_empty()).map(|id| id.parse().ok().filter(|_| !after.is_empty()));
+    let after_id =
+        after_id.map(|id| id.ok_or_else(|| api_error!(InvalidArgument, "The version id marker is not valid, or has no key marker.")));
+    let page = service.buckets.versions(call.freshness(), &bucket, listing.query(&after), after_id.transpose()?).await?;
+    let (mut versions, mut markers) = (Vec::new(), Vec::new());
+    for (listed, is_latest) in page.versions {
+        let (is_latest, version_id, is_marker) = (Some(is_latest), Some(listed.id.to_string()), listed.is_marker);
+        let dto::Object { e_tag, key, last_modified, owner, size, .. } = listing.object(listed, Some(call.owner()));
+        if is_marker {
+            markers.push(dto::DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id });
+        } else {
+            let storage_class = Some(dto::ObjectVersionStorageClass::from_static("STANDARD"));
+            versions.push(dto::ObjectVersion {
+                e_tag,
+                key,
+                last_modified,
+                owner,
+                size,
+                is_latest,
+                version_id,
+                storage_class,
+                ..Default::default()
+            });
+        }
+    }
     Ok(S3Response::new(dto::ListObjectVersionsOutput {
         name: Some(bucket),
         prefix: listing.text(&listing.prefix),
@@ -135,10 +164,11 @@ pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVers
         version_id_marker,
         max_keys: listing.limit.try_into().ok(),
         is_truncated: Some(page.next.is_some()),
-        next_version_id_marker: page.next.as_ref().map(|_| NO_VERSION.to_owned()),
-        next_key_marker: page.next.and_then(|next| listing.text(&next)),
-        versions: Some(page.objects.into_iter().map(version).collect()),
-        common_prefixes: Some(page.folders),
+        next_version_id_marker: page.next.as_ref().and_then(|(_, id)| Some((*id)?.to_string())),
+        next_key_marker: page.next.and_then(|(key, _)| listing.text(&key)),
+        versions: Some(versions),
+        delete_markers: Some(markers),
+        common_prefixes: Some(listing.folders(&page.folders)),
         delimiter: listing.delimiter(),
         encoding_type,
         ..Default::default()

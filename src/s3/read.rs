@@ -1,8 +1,10 @@
-//! Implements the S3 read operations: GetObject, HeadObject, GetObjectAttributes and GetObjectTagging.
+//! Implements the S3 read operations: GetObject, HeadObject and GetObjectAttributes.
 
 use std::ops::Range;
 
-use gossip_cdn_protocol::model::object::{HEADERS, TAG};
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::HEADERS;
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
@@ -11,14 +13,13 @@ use http1::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Response, dto};
 use send_wrapper::SendWrapper;
 
+use super::access::refusal;
 use super::caching::{self, CACHE_HEADERS};
 use super::checksums::{CHECKSUM, KIND, Metadata, with_checksum};
 use super::conditions::is_modified;
 use super::errors::{ApiError, api_error};
+use super::versions::version_id;
 use super::{Answer, Call, layout, list, seconds, timestamp};
-
-/// S3's name for the one version of an object in a bucket without versioning.
-pub(super) const NO_VERSION: &str = "null";
 
 /// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose hyphen tells clients
 /// that it is no MD5.
@@ -27,25 +28,24 @@ pub(super) fn tag(noted: Option<String>, hash: &ContentHash) -> dto::ETag {
 }
 
 pub(super) fn tag_of(payload: &Payload) -> dto::ETag {
-    tag(metadata_of(payload).get(TAG).cloned(), &payload.hash)
+    dto::ETag::Strong(payload.entity_tag())
 }
 
 pub(super) fn metadata_of(payload: &Payload) -> &Metadata {
     payload.object.as_ref().map_or(const { &Metadata::new() }, |object| &object.system_metadata)
 }
 
-/// Checks that a key and a version can name an object. The empty key holds the settings of the bucket.
-pub(super) fn check_name(key: &str, version: Option<&str>) -> Result<(), ApiError> {
-    match version {
-        _ if key.is_empty() => Err(api_error!(InvalidArgument, "The object key cannot be empty.")),
-        None | Some(NO_VERSION | "") => Ok(()),
-        Some(_) => Err(api_error!(NoSuchVersion, "Bucket versioning is not supported. Omit the version id.")),
-    }
+/// The version of a key with that id, or else the current one, if the client may read it.
+pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
+    let service = &call.service;
+    let found = match version_id(key, version)? {
+        Some(id) => find_version(call, bucket, key, id).await?,
+        None => find_current(call, bucket, key).await?,
+    };
+    service.authorize_version(&call.principal(), &found).map(|()| found).map_err(refusal)
 }
 
-/// The winner of a key.
-pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
-    check_name(key, version)?;
+async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, ApiError> {
     let (service, blob) = (&call.service, call.service.buckets.id(bucket, key));
     if let Some(found) = service.find_live(blob)? {
         return Ok(found);
@@ -55,7 +55,25 @@ pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&
     {
         return Ok(found);
     }
-    call.bucket(bucket).await.and(Err(ApiError::no_key()))
+    let marker = if call.bucket(bucket).await?.config.versioning.is_some() { service.buckets.latest_marker(bucket, key)? } else { None };
+    call.tell("x-amz-delete-marker", marker.is_some());
+    marker.inspect(|id| call.tell("x-amz-version-id", id));
+    Err(ApiError::no_key())
+}
+
+async fn find_version(call: &Call, bucket: &str, key: &str, id: ObjectVersionId) -> Result<Found, ApiError> {
+    let service = &call.service;
+    if call.bucket(bucket).await?.config.versioning.is_none() && id == ObjectVersionId::Null {
+        return find_current(call, bucket, key).await;
+    }
+    service.authorize_private(&call.principal(), Right::Read, Resource::Object(service.buckets.owner, bucket, key)).map_err(refusal)?;
+    let found = service.find_version(bucket, key, id)?;
+    if found.payload.object.as_ref().is_some_and(|object| object.is_marker()) {
+        call.tell("x-amz-delete-marker", true);
+        call.tell("x-amz-version-id", id);
+        return Err(api_error!(MethodNotAllowed, "This version is a delete marker, which can only be deleted."));
+    }
+    Ok(found)
 }
 
 /// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
@@ -64,8 +82,14 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     let tag = format!("\"{}\"", tag_of(&found.payload).value());
     let mut headers = HeaderMap::with_capacity(8);
     add(&mut headers, "etag", &tag);
-    add(&mut headers, "last-modified", &httpdate::fmt_http_date(seconds(found.version.stamp.wall())));
-    object.iter().for_each(|object| caching::allow_if_public(call, object));
+    add(&mut headers, "last-modified", &httpdate::fmt_http_date(seconds(found.written().wall())));
+    call.service.authorize_version(&call.principal(), found).map_err(refusal)?;
+    if let Some(object) = object {
+        let config = call.service.buckets.bucket(&object.bucket)?.map(|bucket| bucket.config).unwrap_or_default();
+        caching::allow_if_public(call, &config, object);
+        call.tell_version(&config, (object, *size), found.written(), config.versioning.map(|_| object.version_id()));
+        call.tell_annotations(object);
+    }
     let is_modified = is_modified(call, "", found)?;
     let kept = object.iter().flat_map(|object| &object.headers).map(|(name, value)| (name.as_str(), value));
     let overrides = call.parameters.iter().filter_map(|(name, value)| Some((name.strip_prefix("response-")?, value)));
@@ -82,7 +106,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     }
     let (range, checksum) = match (range.filter(|_| call.header("if-range").is_none_or(|held| held == tag)), part) {
         (None, None) => (None, None),
-        (Some(range), None) => (Some(range.check(*size).map_err(|_| Error::Range(*size))?), None),
+        (Some(range), None) => (Some(range.check(*size).map_err(|_| outside(call, *size))?), None),
         (None, Some(number)) => part_of(found, number, &mut headers)?.unzip(),
         (Some(_), Some(_)) => return Err(api_error!(InvalidRequest, "A request cannot specify both a range and a part number.")),
     };
@@ -99,6 +123,11 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     add(&mut headers, "content-length", &(range.end - range.start).to_string());
     add(&mut headers, "accept-ranges", "bytes");
     Ok((headers, range))
+}
+
+fn outside(call: &Call, size: u64) -> Error {
+    call.tell("content-range", format_args!("bytes */{size}"));
+    Error::Range(size)
 }
 
 /// The bytes and the checksum of a part; `None` if it is the whole object.
@@ -141,7 +170,8 @@ pub(super) async fn head_object(call: &Call, input: dto::HeadObjectInput) -> Ans
 
 pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttributesInput) -> Answer<dto::GetObjectAttributesOutput> {
     let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = input;
-    let Found { version, payload, .. } = find(call, &bucket, &key, version_id.as_deref()).await?;
+    let found = find(call, &bucket, &key, version_id.as_deref()).await?;
+    let (written, Found { payload, .. }) = (found.written(), found);
     let (system_metadata, limit) = (metadata_of(&payload), list::limit(max_parts)?);
     let object_parts = layout::parts(system_metadata, payload.size).map(|parts| {
         let total_parts_count = parts.len().try_into().ok();
@@ -158,16 +188,16 @@ pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttr
             .get(KIND)
             .map(|kind| with_checksum!(system_metadata, Checksum { checksum_type: Some(kind.clone().into()) })),
         e_tag: Some(tag_of(&payload)),
-        last_modified: timestamp(version.stamp.wall()),
+        last_modified: timestamp(written.wall()),
+        version_id: payload
+            .object
+            .as_ref()
+            .map(|object| object.version_id())
+            .filter(|id| *id != ObjectVersionId::Null)
+            .map(|id| id.to_string()),
         object_parts,
         object_size: payload.size.try_into().ok(),
         storage_class: Some(dto::StorageClass::from_static("STANDARD")),
         ..Default::default()
     }))
-}
-
-/// Objects keep no tags. The AWS CLI asks for them before it copies a large object.
-pub(super) async fn get_object_tagging(call: &Call, input: dto::GetObjectTaggingInput) -> Answer<dto::GetObjectTaggingOutput> {
-    let dto::GetObjectTaggingInput { bucket, key, version_id, .. } = input;
-    find(call, &bucket, &key, version_id.as_deref()).await.map(|_| S3Response::new(Default::default()))
 }

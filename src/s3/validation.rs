@@ -5,19 +5,26 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, UNIX_EPOCH};
 
 use actix_web::HttpRequest;
 use actix_web::http::{Method, header};
+use actix_web::web::Data;
+use gossip_cdn_schema::keys::split;
+use gossip_cdn_server::guard::Guards;
 
+use super::buckets::encryption;
 use super::errors::{ApiError, api_error};
 use super::{Call, seconds};
 
 /// Parameters that only S3 clients send.
-const PARAMETERS: [&str; 7] = ["X-Amz-Signature", "AWSAccessKeyId", "list-type", "location", "uploads", "uploadId", "x-id"];
+const PARAMETERS: [&str; 8] = ["X-Amz-Signature", "AWSAccessKeyId", "list-type", "location", "uploads", "uploadId", "versionId", "x-id"];
 /// The beginnings of headers that ask for something that a node does not do. A client must not believe that it was
 /// done.
-const UNMET: [&str; 4] = ["x-amz-server-side-encryption", "x-amz-copy-source-server-side", "x-amz-object-lock-", "x-amz-write-offset"];
+const UNMET: [&str; 5] =
+    ["x-amz-server-side-encryption-", "x-amz-copy-source-server-side", "x-amz-grant-", "x-amz-website-redirect", "x-amz-write-offset"];
+/// The beginnings of the headers that ask for something that a node does.
+const WISHES: [&str; 4] = ["x-amz-acl", "x-amz-object-lock-", "x-amz-server-side-encryption", "x-amz-tagging"];
 /// The beginnings of the parameters that a plain write or delete may have, in lower case.
 const PLAIN: [&str; 7] = ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];
 /// How far the date of a signed request may be from this node's clock, as in S3.
@@ -42,7 +49,34 @@ pub fn is_s3(request: &HttpRequest) -> bool {
         "access-control-request-headers" => value.to_str().is_ok_and(|names| names.contains("x-amz-")),
         name => is_amz(name) || name == "amz-sdk-invocation-id",
     });
-    has_header || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
+    has_header
+        || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
+        || bucket_in_host(request).is_some()
+        || bucket_of_form(request).is_some()
+}
+
+/// The bucket in a host name of the form `BUCKET.name`.
+pub(super) fn bucket_in_host(request: &HttpRequest) -> Option<String> {
+    request.app_data::<Data<Guards>>()?.hosts.subdomain(request.headers().get(header::HOST)?.to_str().ok()?)
+}
+
+fn is_form(request: &HttpRequest) -> bool {
+    let media_type =
+        || request.headers().get(header::CONTENT_TYPE).map(|text| String::from_utf8_lossy(text.as_bytes()).to_ascii_lowercase());
+    request.method() == Method::POST && media_type().is_some_and(|text| text.contains("multipart/form-data"))
+}
+
+/// The bucket to which a request posts a form. A browser asks first if the page watches the upload's progress.
+pub(super) fn bucket_of_form(request: &HttpRequest) -> Option<String> {
+    let asks = || {
+        request.method() == Method::OPTIONS
+            && request.headers().get(header::ACCESS_CONTROL_REQUEST_METHOD).is_some_and(|method| method == "POST")
+    };
+    let path = Some(request.path()).filter(|_| is_form(request) || asks())?;
+    match bucket_in_host(request) {
+        Some(bucket) => (path == "/").then_some(bucket),
+        None => split(path).filter(|(owner, _, key)| owner.is_none() && key.is_empty()).map(|(_, bucket, _)| bucket.to_owned()),
+    }
 }
 
 /// Whether an S3 request is a copy, or about multipart uploads. Nodes forward only such requests to each other.
@@ -66,12 +100,35 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     if let Some((name, _)) = call.parameters.iter().find(|(name, _)| !seen.insert(name.as_str())) {
         return Err(api_error!(InvalidArgument, "A request may have only one {name:?} parameter."));
     }
-    let is_form = || call.header("content-type").is_some_and(|text| text.to_ascii_lowercase().contains("multipart/form-data"));
-    if call.request.method() == Method::POST && is_form() {
-        return Err(api_error!(NotImplemented, "POST form uploads are not supported. Use a presigned PUT URL."));
+    check_wishes(call)?;
+    if is_form(&call.request) && bucket_of_form(&call.request).is_none() {
+        return Err(api_error!(MethodNotAllowed, "A form must be posted to the URL of its bucket."));
     }
-    let mut names = headers.keys().map(|name| name.as_str()).chain(call.parameters.iter().map(|(name, _)| name.as_str()));
-    names.find(|name| UNMET.iter().any(|start| name.starts_with(start))).map_or_else(|| check_signature(call), |name| Err(unmet(name)))
+    // Only a SigV4 signature covers the query, and that of a form is in its body.
+    if is_form(&call.request) && !call.parameters.is_empty() {
+        return Err(api_error!(InvalidArgument, "The URL of a form must have no query. Put these parameters into its fields."));
+    }
+    let is_dropped = |(name, value): &&(String, String)| {
+        WISHES.iter().any(|start| name.to_ascii_lowercase().starts_with(start)) && call.wish(name) != Some(value)
+    };
+    if let Some((name, _)) = call.parameters.iter().find(is_dropped) {
+        return Err(api_error!(InvalidArgument, "Send {name:?} as a header, or sign the URL with AWS Signature Version 4."));
+    }
+    check_signature(call)
+}
+
+/// Refuses the headers and parameters that ask for something that the node does not do.
+pub(super) fn check_wishes(call: &Call) -> Result<(), ApiError> {
+    let mut names =
+        call.headers().keys().map(|name| name.to_string()).chain(call.parameters.iter().map(|(name, _)| name.to_ascii_lowercase()));
+    if let Some(name) = names.find(|name| UNMET.iter().any(|start| name.starts_with(start))) {
+        return Err(unmet(&name));
+    }
+    // The one class that there is keeps at least as many copies as reduced redundancy promises.
+    if call.wish("x-amz-storage-class").is_some_and(|class| !["", "STANDARD", "REDUCED_REDUNDANCY"].contains(&class)) {
+        return Err(api_error!(InvalidStorageClass, "The only storage class is STANDARD; nothing was changed."));
+    }
+    call.wish(encryption::HEADER).map_or(Ok(()), |algorithm| encryption::check(call, algorithm))
 }
 
 /// Refuses what a request may do only with a signature, or only with a stronger one.
@@ -143,7 +200,11 @@ fn check_signed(call: &Call, signed: &str) -> Result<(), ApiError> {
 /// Checks the date of a request with a signature of version 2.
 fn check_date(call: &Call) -> Result<(), ApiError> {
     let text = call.header("x-amz-date").or_else(|| call.header("date")).unwrap_or_default();
-    let date = httpdate::parse_http_date(&text.replace("+0000", "GMT").replace("UTC", "GMT")).unwrap_or(SystemTime::UNIX_EPOCH);
+    let date = httpdate::parse_http_date(&text.replace("+0000", "GMT").replace("UTC", "GMT"));
+    // A date with the wrong day of the week is a wrong time, rather than none.
+    let has_year = text.split(' ').nth(3).and_then(|year| year.parse::<u16>().ok()).is_some_and(|year| year >= 1970);
+    let date = date.ok().or(has_year.then_some(UNIX_EPOCH));
+    let date = date.ok_or_else(|| api_error!(AccessDenied, "A signed request needs a valid Date or x-amz-date header."))?;
     let skew = seconds(call.now()).duration_since(date).unwrap_or_else(|ahead| ahead.duration());
     if skew <= MAX_SKEW {
         Ok(())

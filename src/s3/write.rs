@@ -1,16 +1,25 @@
 //! Implements the S3 write operations: PutObject, DeleteObject and DeleteObjects.
 
+pub(crate) mod form;
+
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_protocol::Payload;
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::edit::Action;
+use gossip_cdn_protocol::model::object::lock::{LEGAL_HOLD, RETENTION};
 use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::blobs::Arrived;
-use gossip_cdn_service::buckets::RequiredBucket;
+use gossip_cdn_service::buckets::documents::{Document as _, Tags};
+use gossip_cdn_service::buckets::{Bucket, RequiredBucket};
+use gossip_cdn_service::objects::ACL;
 use gossip_cdn_service::{Error, media, objects};
 use gossip_cdn_store::Stored;
 use http1::StatusCode;
@@ -19,8 +28,8 @@ use s3s::{S3Response, dto};
 use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
-use super::read::check_name;
-use super::{Answer, Call};
+use super::versions::{hold_entry, version_id};
+use super::{Answer, Call, tags};
 
 /// Most keys of one `DeleteObjects`, as in S3.
 const MAX_DELETES: usize = 1000;
@@ -29,14 +38,15 @@ const DELETES_AT_ONCE: usize = 64;
 
 /// The object and the media type that the headers of a request describe.
 pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object, String), ApiError> {
-    call.bucket(bucket).await?;
-    check_name(key, None)?;
+    let settings = call.bucket(bucket).await?;
+    version_id(key, None)?;
     // The AWS SDK for JavaScript moves metadata into the query of a presigned URL. There it replaces a header.
     let query = call.parameter("X-Amz-Signature").into_iter().flat_map(|_| &call.parameters);
     let query: BTreeMap<_, _> = query.map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes())).collect();
-    let headers = call.request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let headers = call.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     let lines = headers.filter(|(name, _)| !query.contains_key(*name)).chain(query.iter().map(|(name, value)| (name.as_str(), *value)));
     let mut object = objects::describe(bucket, key, lines)?;
+    object.system_metadata = annotations(call, &settings, key).await?;
     if let Some((name, codings)) = object.headers.remove_entry("content-encoding") {
         // This coding belongs to the request, not to the object.
         let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
@@ -49,6 +59,22 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
             Err(api_error!(InvalidArgument, "Content-Type must be at most {MAX_TEXT} bytes long and must not contain control characters."))
         }
     }
+}
+
+/// The ACL, the tags and the locks that an upload asks for.
+async fn annotations(call: &Call, bucket: &Bucket, key: &str) -> Result<Metadata, ApiError> {
+    let tag = |(key, value): (Cow<'_, str>, Cow<'_, str>)| dto::Tag { key: Some(key.into_owned()), value: Some(value.into_owned()) };
+    let tags = form_urlencoded::parse(call.wish("x-amz-tagging").unwrap_or_default().as_bytes()).map(tag).collect();
+    let until = call.wish("x-amz-object-lock-retain-until-date").map(|date| dto::Timestamp::parse(dto::TimestampFormat::DateTime, date));
+    let until = until.transpose().map_err(|_| api_error!(InvalidArgument, "The end of the retention must be a date in ISO 8601."))?;
+    let retention = call.retention_entry(call.wish("x-amz-object-lock-mode"), until.as_ref())?;
+    let hold = call.wish("x-amz-object-lock-legal-hold").map(hold_entry).transpose()?;
+    if retention.is_some() || hold.is_some() {
+        call.locking_bucket(&bucket.name).await?;
+    }
+    let acl = call.acl_entry(bucket, key, call.wants_public(&bucket.config)?)?;
+    let entries = [(ACL, acl), (Tags::NAME, tags::entry(tags)?), (RETENTION, retention), (LEGAL_HOLD, hold)];
+    Ok(entries.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
 }
 
 /// The bytes of a request, without their frames.
@@ -72,7 +98,7 @@ pub(super) async fn put(
     let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(meter.take(chunk?).map_err(ApiError::from)))).await?;
     let mut system_metadata = intake.finish()?;
     system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
-    object.system_metadata = system_metadata.clone();
+    object.system_metadata.extend(system_metadata.clone());
     publish(call, (object, media_type), stored).await.map(|()| system_metadata)
 }
 
@@ -83,8 +109,10 @@ pub(super) async fn publish(call: &Call, (object, media_type): (Object, String),
     let bucket = if is_implicit { RequiredBucket::CreatedBy(Principal::Admin) } else { RequiredBucket::Existing };
     let arrived = Arrived::of_object(stored, media_type, object, call.principal());
     let written = call.service.buckets.put(arrived, expected.options(call), bucket).await;
-    call.copies.set(Some(written.map_err(|error| unwritten(error, expected.tag.is_some()))?.copies));
-    Ok(())
+    let written = written.map_err(|error| unwritten(error, expected.tag.is_some()))?;
+    call.copies.set(Some(written.copies));
+    let Some(Payload { object: Some(object), size, .. }) = &written.payload else { return Ok(()) };
+    call.tell_written(object, *size, written.version.stamp)
 }
 
 pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answer<dto::PutObjectOutput> {
@@ -93,27 +121,58 @@ pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answe
     Ok(S3Response::new(with_checksum!(system_metadata, PutObjectOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
 }
 
-/// Succeeds also if there is no such object, as in S3.
-async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), ApiError> {
-    call.may(Right::Delete, Resource::Object(call.service.buckets.owner, bucket, key))?;
-    check_name(key, version)?;
-    let buckets = &call.service.buckets;
-    match buckets.delete(&call.principal(), bucket, buckets.id(bucket, key), &expected.options(call)).await {
-        Ok(_) | Err(Error::UnknownBlob | Error::Deleted(_) | Error::Precondition(None)) => Ok(()),
-        Err(error) => Err(error.into()),
+/// What a version id means depends on whether the bucket has versioning, so that must be known for certain.
+async fn bucket_to_delete_in(call: &Call, name: &str, names_versions: bool) -> Result<Bucket, ApiError> {
+    if names_versions {
+        call.service.barriers.before_read(call.freshness(), Resource::Bucket(name)).await?;
+    }
+    call.bucket(name).await
+}
+
+/// Returns the id of the delete marker that it has added or removed. Succeeds also if there is no such object or
+/// version, as in S3.
+async fn delete(
+    call: &Call,
+    bucket: &Bucket,
+    key: &str,
+    version: Option<&str>,
+    expected: Preconditions<'_>,
+) -> Result<Option<ObjectVersionId>, ApiError> {
+    let (buckets, author, options) = (&call.service.buckets, call.principal(), expected.options(call));
+    call.may(Right::Delete, Resource::Object(buckets.owner, &bucket.name, key))?;
+    let edit = |action| call.service.edit(&author, (bucket, key), (action, call.bypasses_governance()), &options);
+    let deleted = match (bucket.config.versioning, version_id(key, version)?) {
+        (None, None | Some(ObjectVersionId::Null)) => {
+            buckets.delete(&author, &bucket.name, buckets.id(&bucket.name, key), &options).await.map(|_| None)
+        }
+        (None, Some(_)) => return Err(ApiError::no_version()),
+        (Some(_), None) => {
+            let id = |stamp| if bucket.config.keeps_versions() { ObjectVersionId::Stamp(stamp) } else { ObjectVersionId::Null };
+            edit(Action::Mark).await.map(|written| Some(id(written.version.stamp)))
+        }
+        (Some(_), Some(id)) => {
+            let is_marker =
+                buckets.version(&bucket.name, key, id)?.is_some_and(|(_, version)| version.object().is_some_and(Object::is_marker));
+            edit(Action::Destroy(id)).await.map(|_| is_marker.then_some(id))
+        }
+    };
+    match deleted {
+        Err(Error::UnknownBlob | Error::UnknownVersion | Error::Deleted(_) | Error::Precondition(None)) => Ok(None),
+        deleted => Ok(deleted?),
     }
 }
 
 pub(super) async fn delete_object(call: &Call, input: dto::DeleteObjectInput) -> Answer<dto::DeleteObjectOutput> {
     let dto::DeleteObjectInput { bucket, key, version_id, if_match_size: size, if_match_last_modified_time: modified, .. } = input;
-    call.bucket(&bucket).await?;
-    delete(call, &bucket, &key, version_id.as_deref(), Preconditions { size, modified, ..Preconditions::of(call) }).await?;
-    Ok(S3Response::new(Default::default()))
+    let bucket = bucket_to_delete_in(call, &bucket, version_id.is_some()).await?;
+    let marker = delete(call, &bucket, &key, version_id.as_deref(), Preconditions { size, modified, ..Preconditions::of(call) }).await?;
+    let version_id = marker.map(|id| id.to_string()).or(version_id);
+    Ok(S3Response::new(dto::DeleteObjectOutput { delete_marker: marker.map(|_| true), version_id, request_charged: None }))
 }
 
 pub(super) async fn delete_objects(call: &Call, input: dto::DeleteObjectsInput) -> Answer<dto::DeleteObjectsOutput> {
-    let (bucket, dto::Delete { objects, quiet }) = (&input.bucket, input.delete);
-    call.bucket(bucket).await?;
+    let dto::Delete { objects, quiet } = input.delete;
+    let bucket = &bucket_to_delete_in(call, &input.bucket, objects.iter().any(|object| object.version_id.is_some())).await?;
     if objects.len() > MAX_DELETES {
         return Err(api_error!(MalformedXML, "One request may delete at most {MAX_DELETES} keys."));
     }
@@ -137,8 +196,16 @@ pub(super) async fn delete_objects(call: &Call, input: dto::DeleteObjectsInput) 
     for (outcome, dto::ObjectIdentifier { key, version_id, .. }) in outcomes.into_iter().zip(objects) {
         let key = Some(key);
         match outcome {
-            Ok(()) if quiet == Some(true) => {}
-            Ok(()) => output.deleted.get_or_insert_default().push(dto::DeletedObject { key, version_id, ..Default::default() }),
+            Ok(_) if quiet == Some(true) => {}
+            Ok(marker) => {
+                let (delete_marker, delete_marker_version_id) = marker.map(|id| (true, id.to_string())).unzip();
+                output.deleted.get_or_insert_default().push(dto::DeletedObject {
+                    key,
+                    version_id,
+                    delete_marker,
+                    delete_marker_version_id,
+                });
+            }
             Err(ApiError(error)) => {
                 let (code, message) = (Some(error.code().as_str().to_owned()), error.message().map(str::to_owned));
                 output.errors.get_or_insert_default().push(dto::Error { code, key, message, version_id });
@@ -148,6 +215,6 @@ pub(super) async fn delete_objects(call: &Call, input: dto::DeleteObjectsInput) 
     Ok(S3Response::new(output))
 }
 
-fn has_status(outcome: &Result<(), ApiError>, status: StatusCode) -> bool {
+fn has_status<T>(outcome: &Result<T, ApiError>, status: StatusCode) -> bool {
     outcome.as_ref().is_err_and(|ApiError(error)| error.status_code() == Some(status))
 }

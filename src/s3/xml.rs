@@ -13,10 +13,13 @@ use super::errors::{ApiError, api_error};
 
 /// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
 pub(super) const MAX_XML: usize = 4 << 20;
-/// The supported operations whose body is XML.
-pub(super) const OPERATIONS: [&str; 5] = ["CompleteMultipartUpload", "CreateBucket", "DeleteObjects", "PutBucketAcl", "PutObjectAcl"];
+/// Whether the body of a supported operation is a document, rather than the bytes of an object.
+pub(super) fn is_body_of(operation: &str) -> bool {
+    operation.starts_with("Put") && operation != "PutObject"
+        || ["CompleteMultipartUpload", "CreateBucket", "DeleteObjects"].contains(&operation)
+}
 
-/// Reads and verifies the body of one of the [`OPERATIONS`], and leaves it in the call for `s3s`.
+/// Reads and verifies such a body, and leaves it in the call for `s3s`.
 pub(super) async fn receive(call: &Call, operation: &str) -> Result<(), ApiError> {
     let xml = read(call).await?;
     let mut md5 = Md5::new();

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::{BlobId, Payload, Stamp, Version, VersionId, WallTime};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::headers::entity_tag;
+use crate::headers::etag_of;
 use crate::links::link_of;
 use crate::time::rfc3339;
 
@@ -156,7 +156,7 @@ impl BlobResponse {
             id: blob.to_string(),
             url: link_of(origin, blob, payload),
             version: version.to_string(),
-            etag: payload.map(|payload| entity_tag(&payload.hash)),
+            etag: payload.map(etag_of),
             size: payload.map(|payload| payload.size),
             media_type: payload.map(|payload| payload.media_type.clone()),
             file_name: payload.and_then(|payload| payload.file_name.clone()),

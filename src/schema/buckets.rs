@@ -30,6 +30,11 @@ pub struct BucketResponse {
     pub public_prefixes: Vec<String>,
     /// Whether everybody may also list the public objects, and download them as a zip archive.
     pub listable: bool,
+    /// Whether a key that may upload may also make its objects public.
+    pub public_uploads: bool,
+    /// For how long overwritten and deleted objects are kept: `off`, a number of days such as `30d`, or `forever`
+    /// unless other lifecycle rules say otherwise.
+    pub keep_versions: String,
     /// What the bucket holds, and its quota. Null unless the client has a right on the whole bucket.
     pub usage: Option<BucketUsageResponse>,
 }
@@ -55,6 +60,17 @@ pub struct BucketsResponse {
     /// The buckets, sorted by name.
     pub buckets: Vec<BucketResponse>,
     /// The value to pass as `after` for the next page, or null on the last page.
+    pub next: Option<String>,
+}
+
+/// What one step of a restore has done.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RestoreResponse {
+    /// How many objects have their earlier content again.
+    pub restored: u64,
+    /// How many objects were deleted, because they did not exist at that time.
+    pub deleted: u64,
+    /// The value to pass as `after` for the next step, or null after the last one.
     pub next: Option<String>,
 }
 

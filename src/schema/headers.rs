@@ -2,12 +2,17 @@
 
 use std::borrow::Cow;
 
-use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::{ContentHash, Payload};
 
 /// The header of a successful upload whose bytes are known to be on only one disk.
 pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");
 
-/// The entity tag of a payload.
+/// The `ETag` of a payload, at both APIs.
+pub fn etag_of(payload: &Payload) -> String {
+    format!("\"{}\"", payload.entity_tag())
+}
+
+/// The entity tag of a payload that no S3 client has uploaded.
 pub fn entity_tag(hash: &ContentHash) -> String {
     let mut tag = String::with_capacity(38);
     tag.push_str("\"b3-");

@@ -21,6 +21,11 @@ impl FromStr for Span {
     }
 }
 
+/// Parses what [`rfc3339`] writes.
+pub fn parse_rfc3339(text: &str) -> Option<WallTime> {
+    humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok().map(WallTime)
+}
+
 /// A time in RFC 3339, in UTC.
 pub fn rfc3339(wall: WallTime) -> String {
     // The format ends with the year 9999, and so does humantime.

@@ -4,12 +4,13 @@
 //! [`Service::authorize`]. The rules for requests from other nodes are in `gossip_cdn_runtime::gossip`.
 //!
 //! 1. An open node allows everything. A locked node denies by default, and the client's address never grants a right.
-//! 2. An issued key has the rights in its scope. There are no bucket policies, per-user ACLs or explicit deny rules.
+//! 2. An issued key has the rights in its scope. There are no per-user ACLs or explicit deny rules.
 //! 3. The root key has every right, except to download the owner key or a backup. Only the admin key may do that.
 //! 4. Issued keys cannot invite or expel nodes. Every node knows their secrets and can issue more of them, so one
 //!    stolen node could otherwise take over the network.
 //! 5. Anybody may read a public blob, and the objects under a public prefix of a bucket. Listing these objects is
-//!    allowed only if the bucket is also listable.
+//!    allowed only if the bucket is also listable. A bucket policy can allow the same. An object's own ACL overrides
+//!    both, and earlier versions are never public.
 //! 6. Anybody can compute an object's GUID from its bucket and key, so access by GUID needs the same right as access by
 //!    key. If the object is deleted or unknown, its bucket is unknown too, so only a right on all buckets is enough.
 //! 7. A refusal is the same whether or not the resource exists. The private buckets of other owners look as if they did
@@ -33,6 +34,7 @@ mod principal;
 mod throttle;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record};
 pub use gossip_cdn_server::exposure::Exposure;
@@ -44,7 +46,10 @@ pub use self::keys::KeyRequest;
 pub use self::principal::{Principal, Shared};
 pub use self::throttle::{FAILED_LOGINS, Throttle};
 use crate::barriers::Freshness;
+use crate::buckets::documents::PublicUploads;
 use crate::buckets::{Bucket, BucketConfig};
+use crate::objects::{ACL, PUBLIC_READ};
+use crate::read::Found;
 use crate::{Error, Service};
 
 /// What a request acts on. A bucket without an owner belongs to this node's owner.
@@ -66,6 +71,16 @@ pub enum Resource<'a> {
     Object(OwnerId, &'a str, &'a str),
     /// The list of the objects under a prefix, by owner, bucket and prefix.
     Listing(OwnerId, &'a str, &'a str),
+}
+
+/// Whether everybody may read a version of an object, in a bucket with those settings.
+pub fn is_public(config: &BucketConfig, object: &Object) -> bool {
+    !object.is_archived()
+        && match object.system_metadata.get(ACL) {
+            Some(acl) if acl == PUBLIC_READ => !config.access_block().ignore_acls || config.is_public(&object.key),
+            Some(_) => false,
+            None => config.is_public(&object.key),
+        }
 }
 
 impl Service {
@@ -117,6 +132,38 @@ impl Service {
         self.authorize(principal, right, resource).is_ok()
     }
 
+    /// Checks that the principal may read the version that a read has found. The object may have been replaced by a
+    /// private one since the request was authorized.
+    pub fn authorize_version(&self, principal: &Principal, found: &Found) -> Result<(), Error> {
+        let Some((object, owner)) = found.payload.object.as_deref().zip(found.blob.owner()) else { return Ok(()) };
+        let resource = Resource::Object(owner, &object.bucket, &object.key);
+        let may_see_version = !object.is_archived() || principal.require_key().is_ok();
+        let has_right = may_see_version && owner == self.buckets.owner && principal.check(Right::Read, resource).is_ok();
+        if has_right || is_public(&self.config_of(owner, &object.bucket)?, object) {
+            Ok(())
+        } else {
+            Err(principal.refusal(Right::Read).into())
+        }
+    }
+
+    /// Like [`Self::authorize`], for what needs a right even where objects are public, such as earlier versions.
+    pub fn authorize_private(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<(), Error> {
+        Ok(principal.check(right, resource).map(drop)?)
+    }
+
+    /// Checks that the principal may make the object of that key public.
+    pub fn authorize_publishing(&self, principal: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
+        let is_allowed = bucket.config.is_public(key) || bucket.config.document::<PublicUploads>().is_some();
+        if bucket.config.access_block().block_acls {
+            return Err(Denial::PublicAccessBlocked.into());
+        }
+        if is_allowed || self.allows(principal, Right::Admin, Resource::Bucket(&bucket.name)) {
+            Ok(())
+        } else {
+            Err(Denial::PublicUpload.into())
+        }
+    }
+
     /// Whether the blob is in a bucket of another owner.
     pub fn is_foreign_object(&self, blob: BlobId) -> bool {
         blob.is_of_key() && blob.owner() != Some(self.buckets.owner)
@@ -139,6 +186,8 @@ impl Service {
         let record = self.store.blob(blob)?.unwrap_or_default();
         let named = record.payloads().find_map(|payload| payload.object.as_deref()).map(|object| match object.key.as_str() {
             "" if !is_foreign => self.authorize(principal, Right::Admin, Resource::Bucket(&object.bucket)),
+            _ if object.is_archived() && (is_foreign || principal.require_key().is_err()) => Err(principal.refusal(right).into()),
+            key if object.is_archived() => Ok(principal.check(right, Resource::Object(owner, &object.bucket, key))?),
             key => self.authorize(principal, right, Resource::Object(owner, &object.bucket, key)),
         });
         match named {
@@ -161,18 +210,22 @@ impl Service {
     /// Whether the settings of a bucket let everybody read the resource.
     fn is_public(&self, resource: Resource<'_>) -> Result<bool, Error> {
         Ok(match resource {
-            Resource::PartOf(bucket) => !self.config_of(self.buckets.owner, bucket)?.public.is_empty(),
-            Resource::Object(owner, bucket, key) => self.config_of(owner, bucket)?.is_public(key),
-            Resource::Listing(owner, bucket, prefix) => {
-                self.config_of(owner, bucket).map(|config| config.is_listable && config.is_public(prefix))?
+            Resource::PartOf(bucket) => !self.config_of(self.buckets.owner, bucket)?.public_prefixes().is_empty(),
+            Resource::Object(owner, bucket, key) => {
+                let (config, record) =
+                    (self.config_of(owner, bucket)?, self.store.blob(BlobId::of_key(owner, bucket, key))?.unwrap_or_default());
+                // A client that may read an object can ask for any of its concurrent versions.
+                let objects = record.payloads().filter_map(|payload| payload.object.as_deref());
+                objects.map(|object| is_public(&config, object)).min().unwrap_or_else(|| config.is_public(key))
             }
+            Resource::Listing(owner, bucket, prefix) => self.config_of(owner, bucket)?.may_all_list(prefix),
             Resource::Node | Resource::Membership | Resource::OwnerKey | Resource::Blob(_) | Resource::Bucket(_) => false,
         })
     }
 
     fn is_public_but_not_listable(&self, resource: Resource<'_>) -> Result<bool, Error> {
         let Resource::Listing(owner, bucket, prefix) = resource else { return Ok(false) };
-        self.is_public(Resource::Object(owner, bucket, prefix))
+        Ok(self.config_of(owner, bucket)?.is_public(prefix))
     }
 
     fn config_of(&self, owner: OwnerId, bucket: &str) -> Result<BucketConfig, Error> {

@@ -78,6 +78,10 @@ pub struct Counts {
     pub downloads_missed: Counter,
     /// Bytes of payloads sent; each API counts its own.
     pub downloaded_bytes: Counter,
+    /// Blobs and versions that this node has deleted because they expired.
+    pub expired: Counter,
+    /// Blobs and versions that it has examined for that.
+    pub expiry_reads: Counter,
 }
 
 impl Blobs {

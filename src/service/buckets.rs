@@ -11,7 +11,9 @@
 //!    stricter ones then apply: see `config`.
 
 mod config;
+pub mod documents;
 mod objects;
+pub mod versions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,9 +21,9 @@ use std::time::Duration;
 use futures_util::stream;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::{MAX_HEADERS, Object};
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, WallTime};
+use gossip_cdn_protocol::{BlobId, Payload, Stamp, Store as _, StoreError, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
 pub use self::config::BucketConfig;
@@ -178,6 +180,7 @@ impl Buckets {
                 return Ok(Edit::Keep);
             }
             change(&mut config);
+            config.check_change(&BucketConfig::default(), self.blobs.barriers.orders_buckets())?;
             Ok(Edit::Write(Object { system_metadata: config.encode_new(incarnation), ..Object::new(name, "") }))
         };
         self.edit(name, decide).await
@@ -189,9 +192,15 @@ impl Buckets {
             let bucket = Bucket::with(&self.store, self.owner, name, stored)?.ok_or(Error::UnknownBucket)?;
             let mut config = bucket.config.clone();
             change(&mut config)?;
+            config.check_change(&bucket.config, self.blobs.barriers.orders_buckets())?;
             let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
             let settings = Object { system_metadata: config.encode(bucket.created, bucket.incarnation), ..Object::new(name, "") };
-            settings.validate().map_err(Error::Object)?;
+            settings.validate().map_err(|_| {
+                Error::Invalid(
+                    "bad-settings",
+                    format!("The settings of a bucket, with its rules and its policy, must fit into {MAX_HEADERS} bytes."),
+                )
+            })?;
             Ok(if becomes_strong { Edit::WriteIfEmpty(settings) } else { Edit::Write(settings) })
         };
         self.blobs.barriers.pass().await?;
@@ -218,7 +227,7 @@ impl Buckets {
     }
 
     fn check_empty(&self, name: &str) -> Result<(), Error> {
-        first_stamp(&self.store, self.owner, name)?.map_or(Ok(()), |_| Err(Error::BucketNotEmpty))
+        if self.store.has_objects(self.owner, name)? { Err(Error::BucketNotEmpty) } else { Ok(()) }
     }
 
     /// Reads the settings of a bucket and applies what `decide` returns, atomically. The caller has passed a barrier.

@@ -48,6 +48,8 @@ pub enum Error {
     Deleted(VersionId),
     /// The bucket still has objects.
     BucketNotEmpty,
+    /// The settings of the bucket do not allow the request, as the sentence explains.
+    BucketState(String),
     /// The state of the node does not allow the request. Has the code of the error, and a sentence.
     Conflict(&'static str, String),
     /// A precondition failed. Has the hash of the current payload, if there is one.
@@ -157,6 +159,8 @@ pub enum ErrorKind {
     Conflict,
     /// The bucket still has objects.
     BucketNotEmpty,
+    /// The settings of the bucket do not allow the request.
+    BucketState,
     /// A precondition failed. Has the hash of the current payload, if there is one.
     Precondition(Option<ContentHash>),
     /// The range is outside a payload of that size.
@@ -201,7 +205,8 @@ impl Error {
              this key. It may have been completed or aborted, have expired after a week of inactivity, or have ended with its bucket or its node.".into()),
             Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),
             Self::Deleted(version) => (K::Deleted(*version), "deleted", format!("The blob was deleted by version {version}.")),
-            Self::BucketNotEmpty => (K::BucketNotEmpty, "bucket-not-empty", "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`.".into()),
+            Self::BucketNotEmpty => (K::BucketNotEmpty, "bucket-not-empty", "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`. Earlier versions must expire, or be deleted by an S3 client.".into()),
+            Self::BucketState(why) => (K::BucketState, "bucket-state", why.clone()),
             Self::Conflict(code, why) => (K::Conflict, *code, why.clone()),
             Self::Precondition(current) => (K::Precondition(*current), "precondition", "The precondition failed. The ETag header, if there is one, identifies the current content.".into()),
             Self::Digest(name) => (K::Digest, "digest-mismatch", format!("The body does not match the checksum in {name}; nothing was written.")),
@@ -408,6 +413,16 @@ impl From<Rejection> for Error {
             Rejection::Exists => Denial::Exists.into(),
             Rejection::NoBucket => Self::UnknownBucket,
             Rejection::BucketNotEmpty => Self::BucketNotEmpty,
+            Rejection::Locked => Denial::Locked.into(),
+            Rejection::Archived => {
+                bad("archived", "This GUID names an earlier version of an object. Change it through its key and version id.")
+            }
+            Rejection::MetadataTooLarge => Self::Object(ObjectError::HeadersTooLarge),
+            Rejection::GuestCoordinates => Self::BucketState(
+                "A guest's node orders the writes at the moment, and cannot make versions or edit objects for another owner. \
+                 Versioning needs a network in which no guest votes."
+                    .to_owned(),
+            ),
             Rejection::NoRoom => Self::NetworkFull,
             Rejection::StampsExhausted => {
                 bad("stamps-exhausted", "This blob has reached the highest possible version timestamp; upload it under another id.")

@@ -1,11 +1,11 @@
-//! Background jobs that remove abandoned multipart uploads, and the payloads of overwritten versions.
+//! Background jobs that remove what has expired, and the payloads of overwritten versions.
 
 use std::time::{Duration, SystemTime};
 
-use gossip_cdn_protocol::WallTime;
 use gossip_cdn_store::Store;
 
-use crate::multipart::MultipartUploads;
+use crate::Service;
+use crate::lifecycle::{Lifecycle, expiry};
 
 /// An upload is removed after this time without a new part.
 const ABANDONED: Duration = Duration::from_hours(7 * 24);
@@ -20,8 +20,14 @@ pub async fn expire_covered_payloads(store: Store) {
     }
 }
 
-/// Removes the multipart uploads that are abandoned or have lost their bucket, now and every minute.
-pub async fn expire_multipart_uploads(uploads: MultipartUploads, wall: fn() -> WallTime) {
+/// Deletes what has expired: multipart uploads, blobs, and the versions that lifecycle rules cover.
+pub async fn expire(service: Service) {
+    tokio::join!(expire_multipart_uploads(&service), expiry::run(&service));
+}
+
+/// Removes the multipart uploads that are abandoned, have expired or have lost their bucket, now and every minute.
+async fn expire_multipart_uploads(service: &Service) {
+    let Service { multipart: uploads, wall, .. } = service;
     // Read the plans now, so that the first client need not wait for that.
     if let Err(error) = uploads.permits().await {
         tracing::warn!("cannot read the unfinished multipart uploads: {error}");
@@ -29,8 +35,12 @@ pub async fn expire_multipart_uploads(uploads: MultipartUploads, wall: fn() -> W
     loop {
         for upload in uploads.store.multiparts().await.unwrap_or_default() {
             // This removes an upload whose bucket is gone. One without a readable plan expires like any other.
-            drop(uploads.plan(&upload).await);
-            if upload.touched().await.is_ok_and(|touched| touched + ABANDONED < SystemTime::UNIX_EPOCH + Duration::from_millis(wall().0))
+            let due = uploads.plan(&upload).await.ok().and_then(|plan| {
+                let rules = service.buckets.bucket(&plan.object.bucket).ok()??.config.document::<Lifecycle>()?;
+                rules.upload_expiry(&plan.object.key, plan.begun).filter(|due| *due <= wall())
+            });
+            let is_abandoned = |touched| touched + ABANDONED < SystemTime::UNIX_EPOCH + Duration::from_millis(wall().0);
+            if (upload.touched().await.is_ok_and(is_abandoned) || due.is_some() && service.agreed_time().await.ok() >= due)
                 && let Err(error) = uploads.remove(&upload).await
             {
                 tracing::warn!(upload = %upload.id, "cannot remove an abandoned multipart upload: {error}");

@@ -11,7 +11,7 @@
 //! | [`read`], [`preconditions`] | finding a version and its bytes; conditional reads |
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
-//! | [`multipart`], [`jobs`] | multipart uploads; background jobs |
+//! | [`multipart`], [`jobs`], [`lifecycle`] | multipart uploads; background jobs; rules of expiry |
 //! | [`pools`] | the limited resources that clients share |
 //! | [`network`] | queries about other nodes, replication and capacity |
 //! | [`health`], [`salvage`] | whether the files of the network have their copies; older versions of lost ones |
@@ -26,6 +26,7 @@ pub mod buckets;
 mod error;
 pub mod health;
 pub mod jobs;
+pub mod lifecycle;
 pub mod media;
 pub mod multipart;
 pub mod network;

@@ -18,10 +18,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
+use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::grant::IssuedKey;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{Object, UPLOAD};
-use gossip_cdn_protocol::{NodeId, Payload, WallTime};
+use gossip_cdn_protocol::{NodeId, Payload, Stamp, WallTime};
 use gossip_cdn_server::clock;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use gossip_cdn_server::tasks::Tasks;
@@ -51,6 +52,8 @@ pub struct Completed {
     pub system_metadata: Metadata,
     /// On how many nodes it is known to be durable.
     pub copies: usize,
+    /// The stamp of its upload.
+    pub written: Stamp,
 }
 
 /// The name of an upload. It tells other nodes where its parts go.
@@ -235,10 +238,10 @@ impl MultipartUploads {
 
     /// The key's object, if an earlier request made it from that upload.
     pub async fn completed(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Completed>, Error> {
-        let Some(system_metadata) = self.object_of(upload, bucket, key).await? else { return Ok(None) };
+        let Some((written, system_metadata)) = self.object_of(upload, bucket, key).await? else { return Ok(None) };
         let copies = self.buckets.confirm(bucket, key).await?;
         self.remove_completed(&self.store.multipart(upload)).await;
-        Ok(Some(Completed { system_metadata, copies }))
+        Ok(Some(Completed { system_metadata, copies, written }))
     }
 
     /// Whether the key's object was made from an upload that began at another node. If so, [`Self::completed`] works
@@ -248,10 +251,12 @@ impl MultipartUploads {
     }
 
     /// The system metadata of the key's object, if it was made from that upload.
-    async fn object_of(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Metadata>, Error> {
+    async fn object_of(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<(Stamp, Metadata)>, Error> {
         self.blobs.barriers.before_read(&Freshness::latest(), Resource::Bucket(bucket)).await?;
-        let object = self.buckets.object(bucket, key)?.and_then(|(_, payload)| payload.object);
-        Ok(object.map(|object| object.system_metadata.clone()).filter(|metadata| metadata.get(UPLOAD) == Some(&upload.to_string())))
+        let object = self.buckets.object(bucket, key)?.and_then(|(stamp, payload)| Some((stamp, payload.object?)));
+        Ok(object
+            .map(|(stamp, object)| (object.written().unwrap_or(stamp), object.system_metadata.clone()))
+            .filter(|(_, metadata)| metadata.get(UPLOAD) == Some(&upload.to_string())))
     }
 
     /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
@@ -273,9 +278,9 @@ impl MultipartUploads {
             let metadata = &mut Arc::make_mut(arrived.object.get_or_insert_default()).system_metadata;
             metadata.insert(UPLOAD.to_owned(), upload.id.to_string());
             let system_metadata = metadata.clone();
-            let copies = uploads.buckets.put(arrived, options, bucket).await?.copies;
+            let Written { copies, version, .. } = uploads.buckets.put(arrived, options, bucket).await?;
             uploads.remove_completed(&upload).await;
-            Ok(Completed { system_metadata, copies })
+            Ok(Completed { system_metadata, copies, written: version.stamp })
         });
         work.await.map_err(|_| Error::Stopped)?
     }

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, Member, Payload, Record, VersionId};
+use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Stamp, VersionId};
 use gossip_cdn_runtime::peers::{self, RemotePayload, RemoteReader};
 use gossip_cdn_store::ReadView;
 use tokio::time::{Instant, sleep};
@@ -58,6 +58,11 @@ impl Found {
     /// Lets the read use the bytes that were fetched ahead, if they are those of this version.
     pub fn with(self, prefetch: Option<Prefetch>) -> Self {
         Self { prefetch: prefetch.filter(|prefetch| prefetch.hash == self.payload.hash), ..self }
+    }
+
+    /// When its content was uploaded.
+    pub fn written(&self) -> Stamp {
+        self.payload.object.as_ref().and_then(|object| object.written()).unwrap_or(self.version.stamp)
     }
 
     /// Ends the read transaction, before a long wait. A concurrent overwrite may then remove the bytes from this node.

@@ -3,7 +3,7 @@
 //! 1. The counters of a bucket are one row of [`tables::BUCKET_USAGE`]. That row changes in the same commit as the
 //!    records, so it is exact after a crash. An empty bucket has no row.
 //! 2. An object counts if its winner is not a delete. Bytes count for every live version, because concurrent versions
-//!    occupy the disk too. The settings of a bucket do not count.
+//!    occupy the disk too. So do the bytes of archived versions. The settings of a bucket do not count.
 //! 3. Unfinished multipart uploads have no records. They are counted in memory, from their files at startup.
 
 use std::collections::BTreeMap;
@@ -59,7 +59,8 @@ impl BucketUsage {
     /// The usage of one record.
     fn of(record: &Record) -> Self {
         let costs = record.payloads().map(version_cost);
-        Self { objects: record.winning_hash().is_some().into(), bytes: costs.fold(0, u64::saturating_add) }
+        let is_archived = record.winner().and_then(|winner| winner.object()).is_some_and(Object::is_archived);
+        Self { objects: (record.winning_hash().is_some() && !is_archived).into(), bytes: costs.fold(0, u64::saturating_add) }
     }
 }
 

@@ -37,7 +37,7 @@ use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 10;
+pub(super) const FORMAT: u32 = 11;
 /// The oldest format that this release opens. It upgrades such a folder.
 const OLDEST_FORMAT: u32 = 8;
 

@@ -91,6 +91,8 @@ pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use multipart::{ChargedKey, MIN_PART, Multipart, PartWriter, Plan, StoredPart};
+pub use objects::schedule::{Appointment, Subject};
+pub use objects::versions::VersionPage;
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 use parking_lot::Mutex;
 pub use payloads::damage::DamageCounts;

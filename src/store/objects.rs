@@ -5,13 +5,17 @@
 //!
 //! ```text
 //! key    owner (4), bucket, a zero byte, key
-//! value  stamp (8), BLAKE3 (32), size, ETag or an empty string
+//! value  stamp (8), BLAKE3 (32), size, ETag or an empty string, flags (1) unless none is set
 //! ```
 //!
 //! 1. Keys are sorted by their bytes, as in S3. Some sync clients delete files if a listing has any other order.
 //! 2. A listing reads only this index. A page costs one seek, plus one for each folder (common prefix) on it.
 
-use gossip_cdn_protocol::model::object::{Object, TAG};
+pub(crate) mod schedule;
+pub(crate) mod versions;
+
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::{LIFECYCLE, Object, TAG};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{ContentHash, Payload, Stamp, StoreError};
 use redb::Error;
@@ -22,6 +26,12 @@ use super::{Store, reading, tables};
 
 /// No UTF-8 text has this byte, so a prefix with it comes after everything that begins with the prefix.
 const BEYOND: u8 = 0xff;
+/// The flag of a version whose stamp is its id.
+const HAS_ID: u8 = 1;
+/// The flag of a delete marker.
+const MARKER: u8 = 2;
+/// The flag of settings with lifecycle rules.
+const HAS_LIFECYCLE: u8 = 4;
 
 /// Which keys of a bucket to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -60,6 +70,10 @@ pub struct ListedObject {
     pub size: u64,
     /// Its entity tag for S3 clients, if one of them wrote it.
     pub tag: Option<String>,
+    /// The id of the version.
+    pub id: ObjectVersionId,
+    /// Whether it is a delete marker. Only lists of versions have those.
+    pub is_marker: bool,
 }
 
 impl KeyQuery<'_> {
@@ -93,13 +107,31 @@ pub(super) fn index_value(stamp: Stamp, payload: &Payload, object: &Object) -> V
     let mut bytes = [&stamp.0.to_be_bytes()[..], &payload.hash.0].concat();
     write_number(&mut bytes, payload.size);
     write_text(&mut bytes, object.system_metadata.get(TAG).map_or("", String::as_str));
+    let flags = [
+        (HAS_ID, object.version_id() != ObjectVersionId::Null),
+        (MARKER, object.is_marker()),
+        (HAS_LIFECYCLE, object.system_metadata.contains_key(LIFECYCLE)),
+    ];
+    bytes.extend(flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).reduce(|flags, flag| flags | flag));
     bytes
 }
 
 fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
     let mut rest = Rest(value);
     let (stamp, hash, size) = (Stamp(u64::from_be_bytes(rest.array()?)), ContentHash(rest.array()?), rest.number()?);
-    Ok(ListedObject { key: key.to_owned(), stamp, hash, size, tag: Some(rest.text()?).filter(|tag| !tag.is_empty()) })
+    let (tag, flags) = (Some(rest.text()?).filter(|tag| !tag.is_empty()), rest.0.first().copied().unwrap_or(0));
+    let id = if flags & HAS_ID == 0 { ObjectVersionId::Null } else { ObjectVersionId::Stamp(stamp) };
+    Ok(ListedObject { key: key.to_owned(), stamp, hash, size, tag, id, is_marker: flags & MARKER != 0 })
+}
+
+fn flags_of(value: &[u8]) -> Result<u8, Error> {
+    let mut rest = Rest(value);
+    _ = (rest.array::<40>()?, rest.number()?, rest.text()?);
+    Ok(rest.0.first().copied().unwrap_or(0))
+}
+
+fn key_in(bytes: &[u8]) -> Result<&str, Error> {
+    str::from_utf8(bytes).map_err(|_| Error::Corrupted("a stored object key is not valid UTF-8".into()))
 }
 
 /// Lists the rows that begin with `head`.
@@ -114,8 +146,7 @@ fn page(view: &View, head: &[u8], query: KeyQuery<'_>) -> Result<KeyPage, Error>
             page.next = page.objects.last().map(|object| &object.key).max(page.folders.last()).cloned();
             break;
         }
-        let key =
-            str::from_utf8(&key.value()[head.len()..]).map_err(|_| Error::Corrupted("a stored object key is not valid UTF-8".into()))?;
+        let key = key_in(&key.value()[head.len()..])?;
         match query.folder_of(key) {
             Some(folder) => {
                 rows = seek(at(folder, &[BEYOND]))?;

@@ -229,6 +229,8 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     tables::require_all(&db.begin_read()?)?;
     tables::add_missing(db, tables::RETAINED_VERSIONS)?;
     tables::add_missing(db, tables::SLICES)?;
+    tables::add_missing(db, tables::ARCHIVE)?;
+    tables::add_missing(db, tables::SCHEDULE)?;
     let recent = Memtables::of(rows, journal.sequence());
     let view = || recent.view(|| Ok(db.begin_read()?));
     let checked = rows::check(view, hasher)?;
@@ -242,19 +244,19 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
         DamageCounts { records: damaged.len() as u64, indexes: u64::from(!is_right && damaged.is_empty()), ..DamageCounts::default() };
     let mut found = FolderContent { journal, bytes, recent, damage: counts, summary };
     if !is_right {
-        found.repair(db, &damaged)?;
+        found.repair(db, &damaged, hasher)?;
     }
     Ok(found)
 }
 
 impl FolderContent {
     /// Puts everything into the tables, removes the damaged rows, and makes the indexes anew.
-    fn repair(&mut self, db: &redb::Database, damaged: &[KeyBytes]) -> Result<(), Error> {
+    fn repair(&mut self, db: &redb::Database, damaged: &[KeyBytes], hasher: &ItemHasher) -> Result<(), Error> {
         change(db, Durability::None, |transaction| {
             self.recent.freeze(0).put_into(transaction)?;
             rows::drop_damaged(transaction, damaged)
         })?;
-        let usage = tables::to_json(&[], &rows::remake(db)?)?;
+        let usage = tables::to_json(&[], &rows::remake(db, hasher)?)?;
         change(db, Durability::Immediate, |transaction| {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
             if !damaged.is_empty() {

@@ -8,6 +8,7 @@ use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::model::layout::{Layout, NetworkSettings};
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::sketch::SketchHasher;
 use gossip_cdn_protocol::model::summary::Summary;
@@ -30,7 +31,12 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
-        Ok(!self.objects(owner, bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.is_empty())
+        Ok(!self.objects(owner, bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.is_empty()
+            || !self.archived_objects(owner, bucket, None, 1)?.is_empty())
+    }
+
+    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
+        Ok(self.archived_objects(owner, bucket, Some(key), limit)?.iter().map(|version| version.id).collect())
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {

@@ -66,7 +66,7 @@ macro_rules! tables {
         /// Fails if a table is missing. An empty replacement would hide that its rows are lost. Only the tables
         /// that older folders lack may be missing: [`BUCKET_USAGE`] is rebuilt, and [`add_missing`] creates the others.
         pub(super) fn require_all(transaction: &ReadTransaction) -> Result<(), Error> {
-            $(if ![BUCKET_USAGE.number, RETAINED_VERSIONS.number, SLICES.number].contains(&$name.number) {
+            $(if ![BUCKET_USAGE.number, RETAINED_VERSIONS.number, SLICES.number, ARCHIVE.number, SCHEDULE.number].contains(&$name.number) {
                 transaction.open_table($name.definition)?;
             })*
             Ok(())
@@ -163,6 +163,10 @@ tables! {
     32 RETAINED_VERSIONS: &[u8; 56] => &[u8], "retained_versions_v1";
     /// The first bytes of small payloads, by hash and number: see [`inline`].
     33 SLICES: &[u8; 33] => &[u8], "slices_v1";
+    /// The archived versions of objects, by owner, bucket, key and age: see [`super::objects::versions`].
+    34 ARCHIVE: &[u8] => &[u8], "archive_v1";
+    /// What may expire, by its due time: see [`super::objects::schedule`].
+    35 SCHEDULE: &[u8] => (), "schedule_v1";
 }
 
 /// Creates a table in a folder that is older than it.

@@ -20,6 +20,8 @@ class Access(WithBucket):
         self.refused("AccessDenied", stranger.get_object, **self.at)
         self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
         self.assertEqual(stranger.get_object(**self.at)["Body"].read(), b"1")
+        self.assertEqual(stranger.list_objects_v2(Bucket=self.bucket)["KeyCount"], 1)
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?listable=false")
         self.refused("AccessDenied", stranger.list_objects_v2, Bucket=self.bucket)
         self.assertEqual(send("GET", self.url + "?x-id=GetObject", headers={"Host": "any.example"}).data, b"1")
         self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="private")

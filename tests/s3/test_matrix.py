@@ -30,13 +30,14 @@ KEYS = [
     *itertools.product(["everywhere"], ["read", "write", "create", "delete", "metrics", "admin"]),
     *itertools.product(["bucket"], ["read", "write", "create", "delete", "admin"]),
     *itertools.product(["prefix"], ["read", "write", "create", "delete"]),
+    ("everywhere", "destroy"),
     ("other-prefix", "read,write,delete"),
     ("other-bucket", "admin"),
 ]
 WHOLE = "everywhere bucket"
 COVERING = WHOLE + " prefix"
 INSIDE = COVERING + " other-prefix"
-READ, CREATE, DELETE = "read admin", "create write admin", "delete admin"
+READ, WRITE, CREATE, DELETE = "read admin", "write admin", "create write admin", "delete admin"
 ANY = "read create write delete admin"
 
 
@@ -54,7 +55,16 @@ class Row(NamedTuple):
 
 
 def every_key(arguments, outcome):
-    return Row(arguments, ANY + " metrics", " ".join(PLACES), outcome=outcome)
+    return Row(arguments, ANY + " metrics destroy", " ".join(PLACES), outcome=outcome)
+
+
+def setting(name, missing, argument, outcome):
+    """The three operations on a setting of a bucket. The last one removes what the second has stored."""
+    return {
+        f"Get{name}": Row("bucket", READ, WHOLE, outcome=missing),
+        f"Put{name}": Row(f"bucket {argument}", "admin", WHOLE, outcome=outcome),
+        f"Delete{name}".removesuffix("Configuration"): Row("bucket", "admin", WHOLE),
+    }
 
 
 PUBLIC = "public listable"
@@ -67,12 +77,12 @@ OPERATIONS = {
     "GetBucketVersioning": Row("bucket", ANY, INSIDE, PUBLIC),
     "GetObjectLockConfiguration": Row("bucket", ANY, INSIDE, PUBLIC, outcome="ObjectLockConfigurationNotFoundError"),
     "GetBucketAcl": Row("bucket", READ, WHOLE),
-    "PutBucketAcl": Row("bucket acl", "admin", WHOLE),
+    "PutBucketAcl": Row("bucket shared", "admin", WHOLE, outcome="NotImplemented"),
     "GetObjectAcl": Row("bucket key", READ, COVERING, PUBLIC),
-    "PutObjectAcl": Row("bucket key acl", CREATE, COVERING),
+    "PutObjectAcl": Row("bucket new acl", WRITE, COVERING, outcome="NoSuchKey"),
     "ListObjects": Row("bucket prefix", READ, COVERING, "listable", needs_key=False),
     "ListObjectsV2": Row("bucket prefix", READ, COVERING, "listable", needs_key=False),
-    "ListObjectVersions": Row("bucket prefix", READ, COVERING, "listable"),
+    "ListObjectVersions": Row("bucket prefix", READ, COVERING),
     "ListMultipartUploads": Row("bucket prefix", CREATE, COVERING),
     "GetObject": Row("bucket key", READ, COVERING, PUBLIC, needs_key=False),
     "HeadObject": Row("bucket key", READ, COVERING, PUBLIC, needs_key=False),
@@ -88,11 +98,26 @@ OPERATIONS = {
     "ListParts": Row("bucket key upload", CREATE, COVERING),
     "AbortMultipartUpload": Row("bucket new upload", CREATE, COVERING, outcome="NoSuchUpload"),
     "CompleteMultipartUpload": Row("bucket key upload", CREATE, COVERING, outcome="MalformedXML"),
+    "PutObjectTagging": Row("bucket key tags", WRITE, COVERING),
+    "DeleteObjectTagging": Row("bucket key", WRITE, COVERING),
+    "GetObjectRetention": Row("bucket key", READ, COVERING, PUBLIC, outcome="InvalidRequest"),
+    "PutObjectRetention": Row("bucket key retention", WRITE, COVERING, outcome="InvalidRequest"),
+    "GetObjectLegalHold": Row("bucket key", READ, COVERING, PUBLIC, outcome="InvalidRequest"),
+    "PutObjectLegalHold": Row("bucket key hold", WRITE, COVERING, outcome="InvalidRequest"),
+    "PutBucketVersioning": Row("bucket versioning", "admin", WHOLE, outcome="MalformedXML"),
+    "PutObjectLockConfiguration": Row("bucket lock", "admin", WHOLE, outcome="InvalidBucketState"),
+    "GetBucketPolicyStatus": Row("bucket", READ, WHOLE),
+    **setting("BucketPolicy", "NoSuchBucketPolicy", "policy", "MalformedPolicy"),
+    **setting("BucketCors", "NoSuchCORSConfiguration", "cors", "InvalidRequest"),
+    **setting("BucketTagging", "NoSuchTagSet", "tags", "ok"),
+    **setting("BucketEncryption", "ServerSideEncryptionConfigurationNotFoundError", "encryption", "NotImplemented"),
+    **setting("BucketLifecycleConfiguration", "NoSuchLifecycleConfiguration", "lifecycle", "InvalidRequest"),
+    **setting("PublicAccessBlock", "NoSuchPublicAccessBlockConfiguration", "block", "ok"),
 }
 NOT_IMPLEMENTED = {
-    "GetBucketPolicy": every_key("bucket", "NotImplemented"),
-    "DeleteBucketCors": every_key("bucket", "NotImplemented"),
-    "DeleteObjectTagging": every_key("bucket key", "NotImplemented"),
+    "GetBucketWebsite": every_key("bucket", "NotImplemented"),
+    "DeleteBucketReplication": every_key("bucket", "NotImplemented"),
+    "GetObjectTorrent": every_key("bucket key", "NotImplemented"),
 }
 
 
@@ -103,7 +128,18 @@ def arguments(names, bucket, upload):
         "key": {"Key": "in/key"},
         "new": {"Key": new},
         "prefix": {"Prefix": "in/key"},
-        "acl": {"ACL": "private" if bucket == "private" else "public-read"},
+        "acl": {"ACL": "private"},
+        "shared": {"ACL": "authenticated-read"},
+        "tags": {"Tagging": {"TagSet": [{"Key": "a", "Value": "1"}]}},
+        "retention": {"Retention": {}},
+        "hold": {"LegalHold": {"Status": "ON"}},
+        "versioning": {"VersioningConfiguration": {"Status": "Unknown"}},
+        "lock": {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}},
+        "policy": {"Policy": "{}"},
+        "cors": {"CORSConfiguration": {"CORSRules": [{"AllowedMethods": ["PATCH"], "AllowedOrigins": ["*"]}]}},
+        "encryption": {"ServerSideEncryptionConfiguration": {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}},
+        "lifecycle": {"LifecycleConfiguration": {"Rules": [{"Status": "Enabled", "Prefix": ""}]}},
+        "block": {"PublicAccessBlockConfiguration": {"BlockPublicPolicy": True}},
         "attributes": {"ObjectAttributes": ["ETag"]},
         "source": {"CopySource": "public/in/key"},
         "deletions": {"Delete": {"Objects": [{"Key": new}]}},
@@ -147,7 +183,7 @@ class Matrix(unittest.TestCase):
             node.s3.create_bucket(Bucket=bucket, ACL="private" if bucket == "private" else "public-read")
             node.s3.put_object(Bucket=bucket, Key="in/key")
             uploads[bucket] = node.s3.create_multipart_upload(Bucket=bucket, Key="in/key")["UploadId"]
-        node.ask("PATCH", "/-/buckets/listable?public=true&listable=true")
+        node.ask("PATCH", "/-/buckets/public?listable=false")
         revoked = node.issue("admin")
         node.revoke(revoked)
         keys = {(place, rights): node.issue(*(rights + end for end in PLACES[place])) for place, rights in KEYS}

@@ -131,7 +131,7 @@ class Objects(WithBucket):
             self.refused(code, self.a.s3.put_object, **{**self.at, **more}, Body=b"x")
         self.assertIn(b"BadDigest", send("PUT", self.url, b"x", signed("PUT", self.url, {"x-amz-content-sha256": "0" * 64})).data)
         self.refused("NotImplemented", self.a.s3.rename_object, **self.at, RenameSource="other")
-        self.refused("NotImplemented", self.a.s3.get_bucket_policy, Bucket=self.bucket)
+        self.refused("NotImplemented", self.a.s3.get_bucket_website, Bucket=self.bucket)
         self.assertEqual(self.keys(), [])
 
     def test_an_xml_body_must_match_its_digests_and_fit(self):

@@ -114,6 +114,9 @@ pub struct NodeArgs {
     /// On a locked node: accept keys sent over plain HTTP from public addresses, where others can read them
     #[arg(long, env = "GOSSIP_CDN_PLAIN_KEYS", value_parser = BoolishValueParser::new())]
     pub(super) plain_keys: bool,
+    /// Declare that the disks of all nodes are encrypted, so that S3 clients may ask for server-side encryption (AES256)
+    #[arg(long, env = "GOSSIP_CDN_ENCRYPTED_DISKS", value_parser = BoolishValueParser::new())]
+    pub(super) encrypted_disks: bool,
     /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs. Use for one start
     /// only
     #[serde(skip)]

@@ -125,12 +125,14 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
 
 /// The traffic between clients and this node.
 fn clients(registry: &mut Registry, service: &Service, state: &State) {
-    let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes } = &*service.blobs.counts;
+    let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes, expired, expiry_reads } = &*service.blobs.counts;
     registry.register("uploads", "Uploads by clients", uploads.clone());
     registry.register_with_unit("uploaded", "Bytes of blob content uploaded by clients", Unit::Bytes, uploaded_bytes.clone());
     registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", state.bodies_stalled.clone());
     registry.register("downloads", "Downloads by clients, including range requests", downloads.clone());
     registry.register("downloads_missed", "Downloads that were cache misses", downloads_missed.clone());
+    registry.register("expired", "Blobs and versions that this node has deleted because they expired", expired.clone());
+    registry.register("expiry_reads", "Blobs and versions that this node has examined for expiry", expiry_reads.clone());
     registry.register_with_unit("downloaded", "Bytes of blob content sent to clients", Unit::Bytes, downloaded_bytes.clone());
 }
 

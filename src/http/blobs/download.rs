@@ -35,7 +35,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::auth::may::{Anybody, May, MayRead};
-use crate::auth::{freshness, link_query};
+use crate::auth::{freshness, link_query, principal};
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
 use crate::errors::{HttpError, other_name};
 use crate::syntax::byteranges::Framing;
@@ -220,10 +220,11 @@ pub(crate) async fn send(
     let now = (service.wall)();
     #[expect(clippy::result_large_err, reason = "the error is a whole response, such as 304, which a box would slow down")]
     let select = |found: &Found| {
+        service.authorize_version(&principal(request), found)?;
         if name.is_some_and(|name| found.payload.file_name.as_deref() != Some(name)) {
             return Err(other_name().into());
         }
-        match conditional::of_read(request.headers(), found.payload.hash, found.version.stamp, now) {
+        match conditional::of_read(request.headers(), &found.payload, found.written(), now) {
             ReadOutcome::Failed => return Err(Error::Precondition(Some(found.payload.hash)).into()),
             ReadOutcome::NotModified => return Err(Unread::Answered(not_modified(subject_of(request, found, query, policy, now)))),
             ReadOutcome::Proceed => {}
@@ -266,7 +267,7 @@ fn subject_of<'a>(request: &HttpRequest, found: &'a Found, query: &DownloadQuery
     let Found { blob, version, ref payload, ref record, .. } = *found;
     let (pinned, save) = (query.version.is_some(), query.download.as_deref().is_some_and(is_set));
     let (in_browser, conflict) = (accept::form(request.headers()) == accept::Form::Html, record.versions().len() > 1);
-    Subject { blob, version, modified: last_modified(version.stamp, now), payload, pinned, save, in_browser, conflict, policy }
+    Subject { blob, version, modified: last_modified(found.written(), now), payload, pinned, save, in_browser, conflict, policy }
 }
 
 /// Answers 404 with the payload of a blob, whatever ranges and conditions say; `None` if the blob has no payload.
@@ -310,7 +311,7 @@ pub(crate) fn only_range(request: &HttpRequest, size: u64) -> Option<Range<u64>>
 /// The requested parts; none if the client gets the whole. `dated` is the payload's strong date.
 fn parts_of(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -> Result<Vec<Range<u64>>, Error> {
     let Some(value) = headers.get(header::RANGE).and_then(|value| value.to_str().ok()) else { return Ok(Vec::new()) };
-    if !conditional::if_range_holds(headers, payload.hash, dated) {
+    if !conditional::if_range_holds(headers, payload, dated) {
         return Ok(Vec::new());
     }
     match select(value, payload.size) {

@@ -52,7 +52,7 @@ pub(crate) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
     // A bucket may become private, so caches have to ask about its objects.
     let cached = if pinned && payload.object.is_none() { lasting } else { const { HeaderValue::from_static("no-cache") } };
     answer
-        .insert_header((header::ETAG, gossip_cdn_schema::headers::entity_tag(&payload.hash)))
+        .insert_header((header::ETAG, gossip_cdn_schema::headers::etag_of(payload)))
         .insert_header((header::LAST_MODIFIED, value(httpdate::HttpDate::from(modified))))
         .insert_header((header::CACHE_CONTROL, cached))
         .insert_header((VERSION, value(version)))

@@ -14,6 +14,7 @@ use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{FromRequest, HttpMessage as _, HttpRequest, HttpResponse, dev, post, put};
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::grant::link::PARAMETER;
 use gossip_cdn_protocol::model::grant::scope::Right;
@@ -24,6 +25,7 @@ use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::headers::{ONE_COPY, essence};
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
+use gossip_cdn_schema::time::Span;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::request::client_of;
@@ -71,6 +73,8 @@ pub(crate) struct UploadQuery {
     /// Whether everybody may read the blob, even on a locked node. By default a new blob is private, unless the node
     /// runs with --public-blobs, and a replaced blob stays as it was. Objects follow the settings of their bucket.
     public: Option<String>,
+    /// Deletes the blob after this time, such as `7d` or `12h`. Objects in buckets expire by lifecycle rules instead.
+    expires: Option<String>,
 }
 
 impl UploadQuery {
@@ -82,6 +86,13 @@ impl UploadQuery {
             Some("false" | "0") => Ok(false),
             Some(_) => Err(Error::Invalid("bad-query", "The public parameter must be true or false.".to_owned())),
         }
+    }
+
+    /// When a blob that is uploaded now expires.
+    fn expires(&self, now: WallTime) -> Result<Option<WallTime>, Error> {
+        let span = |text: &str| text.parse().ok().and_then(|Span(span)| u64::try_from(span.as_millis()).ok()).filter(|millis| *millis > 0);
+        let bad = || Error::Invalid("bad-query", "`expires` must be a duration such as 7d or 12h.".to_owned());
+        self.expires.as_deref().map(|text| span(text).map(|millis| WallTime(now.0.saturating_add(millis))).ok_or_else(bad)).transpose()
     }
 
     fn copies(&self) -> Result<Copies, Error> {
@@ -223,6 +234,10 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
         let detail = "The public parameter works only when uploading a blob outside buckets. For objects, use `gossip-cdn bucket public`.";
         return Err(Error::Invalid("bad-query", detail.to_owned()));
     }
+    if query.expires.is_some() && (target.object.is_some() || query.from_version.is_some()) {
+        let detail = "The expires parameter works only when uploading a blob outside buckets. For objects, use a lifecycle rule.";
+        return Err(Error::Invalid("bad-query", detail.to_owned()));
+    }
     if let Some(version) = &query.from_version {
         if let (Some(blob), None) = (target.blob, &target.name) {
             return restore(upload, blob, version, copies).await;
@@ -230,7 +245,7 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
         return Err(Error::Invalid("bad-query", "`from_version` can only be used with PUT /blobs/{id}.".to_owned()));
     }
     refuse_partial(headers)?;
-    let options = options(headers, copies)?;
+    let options = WriteOptions { expires: query.expires((service.wall)())?, ..options(headers, copies)? };
     service.blobs.check_condition(target.blob, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let given = target.name.or_else(|| query.name.clone()).or_else(|| header_name(headers));
@@ -273,7 +288,7 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     let (headers, copies) = (request.headers(), upload.copies().await?);
     refuse_partial(headers)?;
     refuse_coding(headers)?;
-    let options = options(headers, copies)?;
+    let options = WriteOptions { expires: query.expires((service.wall)())?, ..options(headers, copies)? };
     service.blobs.check_condition(None, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let client_timeout = service.settings.client_timeout;
@@ -375,7 +390,7 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
         };
         answer.insert_header((header::LOCATION, location)).insert_header(("Version", written.version.to_string()));
         if let Some(payload) = &written.payload {
-            answer.insert_header((header::ETAG, gossip_cdn_schema::headers::entity_tag(&payload.hash)));
+            answer.insert_header((header::ETAG, gossip_cdn_schema::headers::etag_of(payload)));
         }
     }
     Ok(match (accept::form(request.headers()), &described[..]) {
@@ -409,7 +424,7 @@ pub(crate) fn options(headers: &HeaderMap, copies: Copies) -> Result<WriteOption
     })?;
     let bad_name = || Error::Invalid("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned());
     let name = headers.get("idempotency-key").map(|name| name.to_str().ok().filter(|name| !name.is_empty()).ok_or_else(bad_name));
-    Ok(WriteOptions { condition, name: name.transpose()?.map(str::to_owned), copies, awaits_visibility: false })
+    Ok(WriteOptions { condition, name: name.transpose()?.map(str::to_owned), copies, ..WriteOptions::default() })
 }
 
 /// Refuses a body that is not a whole payload.
@@ -538,8 +553,9 @@ mod tests {
 
     #[test]
     fn copies_and_timeout_are_bounded() {
-        let read =
-            |copies, timeout| UploadQuery { name: None, copies, timeout, from_version: None, visible: None, public: None }.copies().ok();
+        let read = |copies, timeout| {
+            UploadQuery { name: None, expires: None, copies, timeout, from_version: None, visible: None, public: None }.copies().ok()
+        };
         assert_eq!(read(None, None).map(|copies| copies.wanted), Some(1));
         assert_eq!(read(Some(3), Some(0.5)).map(|copies| copies.timeout), Some(Duration::from_millis(500)));
         for (copies, timeout) in [(Some(0), None), (Some(usize::MAX), None), (None, Some(-1.0)), (None, Some(f64::NAN)), (None, Some(1e9))]

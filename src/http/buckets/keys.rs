@@ -24,6 +24,10 @@ impl KeyPath {
     pub(crate) fn new(owner: OwnerId, bucket: &str, escaped: &str) -> Result<Self, Error> {
         let not_text = |_| Error::Invalid("bad-path", "An object key must be valid UTF-8.".to_owned());
         let key = percent_decode_str(escaped).decode_utf8().map_err(not_text)?.into_owned();
+        if key.contains('\0') {
+            // It could name an archived version.
+            return Err(Error::Object(ObjectError::Key));
+        }
         Ok(Self { owner, bucket: bucket_name(bucket)?.to_owned(), key })
     }
 

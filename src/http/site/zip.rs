@@ -20,7 +20,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_schema::keys::{base_name, is_folder};
 use gossip_cdn_server::request::client_of;
-use gossip_cdn_service::read::Found;
+use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use rawzip::ZipArchiveWriter;
@@ -55,7 +55,13 @@ pub(crate) async fn answer(request: &HttpRequest, service: &Data<Service>, folde
         return Ok(answer.streaming(stream::empty::<io::Result<Bytes>>()));
     }
     let (client, mut chunks) = mpsc::channel(1);
-    let archive = Archive { service: service.clone(), folder: folder.clone(), unsent: RefCell::default(), client };
+    let archive = Archive {
+        service: service.clone(),
+        principal: auth::principal(request),
+        folder: folder.clone(),
+        unsent: RefCell::default(),
+        client,
+    };
     let writing = stream::once(Box::pin(async move {
         let _permit = permit;
         archive.write_files(&page.objects).await.err().map(Err)
@@ -91,6 +97,7 @@ fn entry_names(paths: &[&str]) -> Vec<String> {
 /// An archive on its way to a client.
 struct Archive {
     service: Data<Service>,
+    principal: Principal,
     folder: KeyPath,
     /// What the library has written since the last chunk of a payload.
     unsent: RefCell<Vec<u8>>,
@@ -112,8 +119,11 @@ impl Archive {
     async fn write_file(&self, zip: &mut ZipArchiveWriter<&Self>, key: &str, name: String) -> io::Result<()> {
         let failed = |error: Error| io::Error::other(error.describe().2);
         let blob = self.folder.with_key(key.to_owned()).id();
-        let Some((Found { version, payload, .. }, opened)) = self.service.read_live(blob).await.map_err(failed)? else { return Ok(()) };
-        let modified = UtcDateTime::from_unix((version.stamp.wall().min((self.service.wall)()).0 / 1000).cast_signed());
+        let read = self.service.read_live(blob).await.map_err(failed)?;
+        // A public folder may have private objects.
+        let read = read.filter(|(found, _)| self.service.authorize_version(&self.principal, found).is_ok());
+        let Some((written, payload, opened)) = read.map(|(found, opened)| (found.written(), found.payload, opened)) else { return Ok(()) };
+        let modified = UtcDateTime::from_unix((written.wall().min((self.service.wall)()).0 / 1000).cast_signed());
         let (entry, config) = zip.new_file(name).last_modified(modified).unix_permissions(0o100_644).start().map_err(io::Error::other)?;
         let (mut file, mut chunks) = (config.wrap(entry), pin!(opened.stream(0..payload.size)));
         while let Some(chunk) = chunks.try_next().await? {

@@ -1,8 +1,8 @@
 //! Conditional requests: parses and evaluates `If-Match`, `If-None-Match` and the other precondition headers (RFC 9110
 //! section 13).
 //!
-//! 1. An entity tag of this API is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. A well-formed tag of any other form
-//!    is accepted, but matches nothing.
+//! 1. An entity tag is the same as in the S3 API ([`Payload::entity_tag`]). A precondition may also name any payload as
+//!    `"b3-<first 32 hexadecimal digits of BLAKE3>"`.
 //! 2. `If-Match` and `If-Range` use strong comparison, so a weak tag never matches. `If-None-Match` uses weak
 //!    comparison.
 //! 3. A write with malformed tags gets 400. For a read, malformed tags match nothing. A malformed date is ignored.
@@ -14,8 +14,8 @@ use std::time::SystemTime;
 
 use actix_web::http::header::{self, HeaderMap, HeaderName};
 use gossip_cdn_protocol::model::condition::{Condition, Precondition, Tag};
-use gossip_cdn_protocol::{ContentHash, Record, Stamp, WallTime};
-use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_protocol::{Payload, Record, Stamp, WallTime};
+use gossip_cdn_schema::headers::etag_of;
 use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome, last_modified};
 
 /// A precondition that breaks the grammar.
@@ -27,16 +27,16 @@ pub(crate) struct Malformed;
 enum Tags {
     /// `*`: any live winner.
     Any,
-    /// One of these: the first 16 bytes of the hash.
-    Of(Vec<[u8; 16]>),
+    /// One of these.
+    Of(Vec<Tag>),
 }
 
 impl Tags {
-    /// Whether a payload with that hash matches.
-    fn matches(&self, hash: ContentHash) -> bool {
+    /// Whether that payload matches.
+    fn matches(&self, payload: &Payload) -> bool {
         match self {
             Self::Any => true,
-            Self::Of(tags) => tags.contains(&hash.tag()),
+            Self::Of(tags) => tags.iter().any(|tag| tag.names(payload)),
         }
     }
 
@@ -44,7 +44,7 @@ impl Tags {
     fn precondition(self, any: Precondition, of: fn(Vec<Tag>) -> Precondition) -> Precondition {
         match self {
             Self::Any => any,
-            Self::Of(tags) => of(tags.into_iter().map(Tag::Content).collect()),
+            Self::Of(tags) => of(tags),
         }
     }
 }
@@ -62,9 +62,9 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Condition, Malformed> {
 }
 
 /// Checks the preconditions of a read in the order of RFC 9110 section 13.2.2.
-pub(crate) fn of_read(headers: &HeaderMap, hash: ContentHash, stamp: Stamp, now: WallTime) -> ReadOutcome {
+pub(crate) fn of_read(headers: &HeaderMap, payload: &Payload, stamp: Stamp, now: WallTime) -> ReadOutcome {
     // A malformed header matches nothing.
-    let matches = |name, comparison| tags(headers, name, comparison).map_or(Some(false), |tags| tags.map(|tags| tags.matches(hash)));
+    let matches = |name, comparison| tags(headers, name, comparison).map_or(Some(false), |tags| tags.map(|tags| tags.matches(payload)));
     let conditions = ReadConditions {
         if_match: matches(&header::IF_MATCH, Comparison::Strong),
         if_none_match: matches(&header::IF_NONE_MATCH, Comparison::Weak),
@@ -78,15 +78,15 @@ pub(crate) fn of_read(headers: &HeaderMap, hash: ContentHash, stamp: Stamp, now:
 /// that date, and none will.
 pub(crate) fn strong_date(record: &Record, now: WallTime) -> Option<SystemTime> {
     let [only] = record.versions() else { return None };
-    let is_over = only.stamp.wall().0 / 1000 < now.0 / 1000;
-    (is_over && only.has_own_second()).then(|| last_modified(only.stamp, now))
+    let is_over = only.written().wall().0 / 1000 < now.0 / 1000;
+    (is_over && only.has_own_second()).then(|| last_modified(only.written(), now))
 }
 
 /// Whether a `Range` applies: the part that the client has is of this payload. `dated` is the payload's
 /// [`strong_date`].
-pub(crate) fn if_range_holds(headers: &HeaderMap, hash: ContentHash, dated: Option<SystemTime>) -> bool {
+pub(crate) fn if_range_holds(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -> bool {
     let Some(value) = headers.get(header::IF_RANGE) else { return true };
-    value.to_str().is_ok_and(|value| value.trim() == entity_tag(&hash)) || dated.is_some() && date(headers, &header::IF_RANGE) == dated
+    value.to_str().is_ok_and(|value| value.trim() == etag_of(payload)) || dated.is_some() && date(headers, &header::IF_RANGE) == dated
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +118,7 @@ fn tags(headers: &HeaderMap, name: &HeaderName, comparison: Comparison) -> Resul
             let (tag, weak, behind) = one_tag(rest)?;
             others += 1;
             if !(weak && comparison == Comparison::Strong) {
-                list.extend(own_tag(tag));
+                list.push(own_tag(tag).map_or_else(|| Tag::S3(tag.to_owned()), Tag::Content));
             }
             rest = next_element(behind)?;
         }
@@ -159,7 +159,8 @@ mod tests {
     use std::time::Duration;
 
     use actix_web::http::header::HeaderValue;
-    use gossip_cdn_protocol::{Content, NodeId, VectorClock, Version};
+    use gossip_cdn_protocol::{Content, ContentHash, NodeId, Sha256Digest, VectorClock, Version};
+    use gossip_cdn_schema::headers::entity_tag;
 
     use super::*;
 
@@ -173,6 +174,18 @@ mod tests {
 
     fn hash() -> ContentHash {
         ContentHash::of(b"x")
+    }
+
+    fn payload() -> Payload {
+        Payload {
+            hash: hash(),
+            sha256: Sha256Digest([0; 32]),
+            size: 1,
+            media_type: String::new(),
+            file_name: None,
+            object: None,
+            is_public: false,
+        }
     }
 
     fn stamp() -> Stamp {
@@ -189,15 +202,22 @@ mod tests {
         let tag = entity_tag(&hash());
         assert_eq!(tag.len(), 37);
         let map = headers(&[(header::IF_MATCH, &tag)]);
-        assert_eq!(tags(&map, &header::IF_MATCH, Comparison::Strong), Ok(Some(Tags::Of(vec![hash().tag()]))));
+        assert_eq!(tags(&map, &header::IF_MATCH, Comparison::Strong), Ok(Some(Tags::Of(vec![Tag::Content(hash().tag())]))));
     }
 
     #[test]
     fn lists_weak_tags_and_commas_inside_tags_are_read() {
         let tag = entity_tag(&hash());
         let map = headers(&[(header::IF_NONE_MATCH, &format!("\"a,b\", , W/{tag} ,\"\""))]);
-        assert_eq!(tags(&map, &header::IF_NONE_MATCH, Comparison::Weak), Ok(Some(Tags::Of(vec![hash().tag()]))));
-        assert_eq!(tags(&map, &header::IF_NONE_MATCH, Comparison::Strong), Ok(Some(Tags::Of(vec![]))), "weak is not strong");
+        assert_eq!(
+            tags(&map, &header::IF_NONE_MATCH, Comparison::Weak),
+            Ok(Some(Tags::Of(vec![Tag::S3("a,b".into()), Tag::Content(hash().tag()), Tag::S3(String::new())])))
+        );
+        assert_eq!(
+            tags(&map, &header::IF_NONE_MATCH, Comparison::Strong),
+            Ok(Some(Tags::Of(vec![Tag::S3("a,b".into()), Tag::S3(String::new())]))),
+            "weak is not strong"
+        );
         for malformed in ["", "*, *", "*, \"a\"", "a", "\"a", "\"a\" \"b\"", "W/", "w/\"a\""] {
             let map = headers(&[(header::IF_MATCH, malformed)]);
             assert_eq!(tags(&map, &header::IF_MATCH, Comparison::Strong), Err(Malformed), "{malformed}");
@@ -207,7 +227,7 @@ mod tests {
     #[test]
     fn reads_are_judged_in_the_order_of_the_rfc() {
         let tag = entity_tag(&hash());
-        let judge = |lines: &[(HeaderName, &str)]| of_read(&headers(lines), hash(), stamp(), LATER);
+        let judge = |lines: &[(HeaderName, &str)]| of_read(&headers(lines), &payload(), stamp(), LATER);
         assert_eq!(judge(&[]), ReadOutcome::Proceed);
         assert_eq!(judge(&[(header::IF_NONE_MATCH, &tag)]), ReadOutcome::NotModified);
         assert_eq!(judge(&[(header::IF_NONE_MATCH, "*")]), ReadOutcome::NotModified);
@@ -230,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_date_proves_nothing_before_its_second_is_over() {
-        let judge = |now| of_read(&headers(&[(header::IF_MODIFIED_SINCE, THEN)]), hash(), stamp(), now);
+        let judge = |now| of_read(&headers(&[(header::IF_MODIFIED_SINCE, THEN)]), &payload(), stamp(), now);
         assert_eq!(judge(WallTime(784_111_777_900)), ReadOutcome::Proceed, "another write may follow");
         assert_eq!(judge(WallTime(784_111_777_000)), ReadOutcome::Proceed, "the clock of another node is ahead");
         assert_eq!(judge(LATER), ReadOutcome::NotModified);
@@ -254,11 +274,11 @@ mod tests {
     #[test]
     fn if_range_takes_the_strong_tag_and_a_date_that_is_one() {
         let tag = entity_tag(&hash());
-        let holds = |value: &str| if_range_holds(&headers(&[(header::IF_RANGE, value)]), hash(), None);
-        assert!(if_range_holds(&HeaderMap::new(), hash(), None));
+        let holds = |value: &str| if_range_holds(&headers(&[(header::IF_RANGE, value)]), &payload(), None);
+        assert!(if_range_holds(&HeaderMap::new(), &payload(), None));
         assert!(holds(&tag));
         assert!(!holds(&format!("W/{tag}")) && !holds(THEN) && !holds("*") && !holds("\"x\""));
-        let dated = |value: &str| if_range_holds(&headers(&[(header::IF_RANGE, value)]), hash(), Some(last_modified(stamp(), LATER)));
+        let dated = |value: &str| if_range_holds(&headers(&[(header::IF_RANGE, value)]), &payload(), Some(last_modified(stamp(), LATER)));
         assert!(dated(THEN) && dated(&tag) && !dated(BEFORE) && !dated("\"x\""));
     }
 

@@ -32,7 +32,7 @@ pub struct Outcomes {
     pub list: Vec<Outcome>,
 }
 
-/// What became of one request.
+/// What became of one request. A request that changes archived objects has a further outcome for each, with its GUID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The request.
@@ -54,7 +54,7 @@ pub enum Verdict {
         /// Whether it replaced a payload.
         replaced: bool,
     },
-    /// An earlier attempt of the request made a version.
+    /// Another outcome has the version of the request: that of an earlier attempt, or that of an archived object.
     Repeated {
         /// That version.
         version: VersionId,

@@ -7,6 +7,7 @@ use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::layout::NoPlace;
 use crate::model::object::ObjectError;
+use crate::model::time::WallTime;
 use crate::model::version::{Payload, VersionId};
 
 /// A write. The log orders it if its bucket is strong, if it changes a bucket's settings, or if its condition asks for
@@ -28,12 +29,14 @@ pub struct Write {
     pub copies: usize,
     /// How long to wait for the others.
     pub timeout: Duration,
+    /// When the new version of a blob outside buckets is to be deleted.
+    pub expires: Option<WallTime>,
 }
 
 impl Write {
     /// A write without a condition or a name, which waits for no more copies than its bucket demands.
     pub fn new(blob: Option<BlobId>, change: Change) -> Self {
-        Self { blob, change, condition: Condition::default(), name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
+        Self { blob, change, condition: Condition::default(), name: None, bucket: None, copies: 1, timeout: Duration::ZERO, expires: None }
     }
 
     /// The name of the blob's bucket, if the write tells it.
@@ -107,6 +110,9 @@ pub enum Barrier {
     List,
     /// A check that writes are possible. A majority of the voters must answer, where half of them suffice for a read.
     Quorum,
+    /// Like [`Self::Quorum`], but the reply is the earliest time on the clocks of that majority, in milliseconds since
+    /// 1970. So a minority of clocks that are ahead cannot end a retention or expire an object early.
+    Clock,
 }
 
 /// Why this node cannot order a write, or cannot tell what the latest state is.

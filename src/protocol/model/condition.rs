@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::model::ids::{BlobId, ContentHash};
+use crate::model::object::edit::Edit;
 use crate::model::object::{TAG, UPLOAD};
 use crate::model::record::Record;
 use crate::model::stamp::Stamp;
@@ -23,6 +24,8 @@ pub enum Change {
     Delete,
     /// Write the content of that live version again, over all others.
     Restore(VersionId),
+    /// Change the versions of an object without new bytes.
+    Edit(Box<Edit>),
 }
 
 /// The text tells changes apart, and is part of the names of requests.
@@ -32,18 +35,18 @@ impl fmt::Display for Change {
             Self::Put(payload) => write!(f, "put {}", payload.hash),
             Self::Delete => f.write_str("delete"),
             Self::Restore(version) => write!(f, "restore {version}"),
+            Self::Edit(edit) => write!(f, "edit {:?}", edit.action),
         }
     }
 }
 
-/// An entity tag. Each API has its own.
+/// An entity tag in a precondition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tag {
-    /// The tag of the native API: see [`ContentHash::tag`].
+    /// The beginning of the hash ([`ContentHash::tag`]), which names a payload whatever its entity tag is.
     Content([u8; 16]),
-    /// The tag that S3 clients see, without its quotation marks. If no S3 client wrote the object, that is `b3-` and
-    /// the native tag in hexadecimal.
+    /// See [`Payload::entity_tag`].
     S3(String),
 }
 
@@ -77,6 +80,10 @@ pub enum Precondition {
     /// The blob's bucket has this [`crate::writes::consistency::incarnation`], so it is not a later one of the same
     /// name. The coordinator checks this in strong buckets, and answers [`Rejection::NoBucket`].
     Incarnation(Stamp),
+    /// The winner has this stamp.
+    Unchanged(Stamp),
+    /// Always holds. A coordinator that does not know edits cannot parse this, so it does not mistake one for a delete.
+    KnowsEdits,
 }
 
 /// The preconditions of a write. The default accepts anything.
@@ -107,22 +114,38 @@ pub enum Rejection {
     StampsExhausted,
     /// So many nodes wrote this blob that its record would exceed [`crate::model::record::MAX_BYTES`].
     HistoryTooLong,
+    /// A retention or a legal hold protects the version.
+    Locked,
+    /// The GUID is that of an archived version, which only an edit of its key may change.
+    Archived,
+    /// The object's metadata would exceed [`crate::model::object::MAX_HEADERS`].
+    MetadataTooLarge,
+    /// The coordinator belongs to a guest, which cannot sign the versions that it would have to derive from the request.
+    GuestCoordinates,
+}
+
+impl Payload {
+    /// Its entity tag at both APIs, without the quotation marks: the one that an S3 client's upload has given it, or
+    /// else `b3-` and the beginning of its hash. The hyphen tells clients that this is no MD5.
+    pub fn entity_tag(&self) -> String {
+        let noted = self.object.as_ref().and_then(|object| object.system_metadata.get(TAG));
+        noted.cloned().unwrap_or_else(|| format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag())))
+    }
 }
 
 impl Tag {
-    fn names(&self, payload: &Payload) -> bool {
-        let noted = payload.object.as_ref().and_then(|object| object.system_metadata.get(TAG));
-        match (self, noted) {
-            (Self::Content(tag), _) => *tag == payload.hash.tag(),
-            (Self::S3(tag), Some(noted)) => tag == noted,
-            (Self::S3(tag), None) => *tag == format!("b3-{:032x}", u128::from_be_bytes(payload.hash.tag())),
+    /// Whether it is a tag of that payload.
+    pub fn names(&self, payload: &Payload) -> bool {
+        match self {
+            Self::Content(tag) => *tag == payload.hash.tag(),
+            Self::S3(tag) => *tag == payload.entity_tag(),
         }
     }
 }
 
 impl Precondition {
     fn check(&self, record: &Record, content: &Content) -> Result<(), Rejection> {
-        let live = record.winner().and_then(|winner| Some((winner.stamp.wall().0 / 1000, winner.content.payload()?)));
+        let live = record.winner().and_then(|winner| Some((winner.written().wall().0 / 1000, winner.content.payload()?)));
         let has_tag = |tags: &[Tag]| live.is_some_and(|(_, payload)| tags.iter().any(|tag| tag.names(payload)));
         let holds = match self {
             Self::Exists => live.is_some(),
@@ -132,6 +155,7 @@ impl Precondition {
             Self::Size(size) => live.is_none_or(|(_, payload)| payload.size == *size),
             Self::ModifiedAt(second) => live.is_none_or(|(written, _)| written == *second),
             Self::UnmodifiedSince(second) => live.is_none_or(|(written, _)| written <= *second),
+            Self::Unchanged(stamp) => record.winner().is_some_and(|winner| winner.stamp == *stamp),
             Self::Clock(clock) => *clock == record.join(),
             Self::HasVersion(version) => return record.version(*version).map(drop).ok_or(Rejection::NoSuchVersion),
             Self::AbsentOrSame => {
@@ -139,16 +163,19 @@ impl Precondition {
                 return if record.payloads().all(is_same) { Ok(()) } else { Err(Rejection::Exists) };
             }
             // The record does not tell: see `Condition::empty_bucket` and `Condition::fits_bucket`.
-            Self::BucketIsEmpty(_) | Self::Incarnation(_) => true,
+            Self::BucketIsEmpty(_) | Self::Incarnation(_) | Self::KnowsEdits => true,
         };
         if holds { Ok(()) } else { Err(Rejection::Unexpected(record.winning_hash())) }
     }
 }
 
-/// Each attempt of a client may be another multipart upload.
+/// Each attempt of a client may be another multipart upload, and gets another version id.
 fn without_upload(payload: &Payload) -> Payload {
     let mut payload = payload.clone();
-    payload.object.iter_mut().for_each(|object| drop(Arc::make_mut(object).system_metadata.remove(UPLOAD)));
+    if let Some(object) = payload.object.as_mut().map(Arc::make_mut) {
+        object.system_metadata.remove(UPLOAD);
+        object.forget_version();
+    }
     payload
 }
 
@@ -165,7 +192,7 @@ impl Condition {
     pub fn needs_order(&self) -> bool {
         let is_own = |precondition: &Precondition| {
             use Precondition as P;
-            matches!(precondition, P::Clock(_) | P::AbsentOrSame | P::BucketIsEmpty(_) | P::Incarnation(_))
+            matches!(precondition, P::Clock(_) | P::Unchanged(_) | P::AbsentOrSame | P::BucketIsEmpty(_) | P::Incarnation(_))
         };
         !self.0.iter().all(is_own)
     }
@@ -213,6 +240,8 @@ impl Condition {
             | Precondition::UnmodifiedSince(_)
             | Precondition::HasVersion(_)
             | Precondition::Incarnation(_)
+            | Precondition::Unchanged(_)
+            | Precondition::KnowsEdits
             | Precondition::AbsentOrSame => 0,
         };
         self.0.iter().map(|precondition| 80 + of_one(precondition)).sum()
@@ -225,6 +254,7 @@ impl Change {
         match self {
             Self::Put(payload) => Ok(Content::Payload(payload.clone())),
             Self::Delete => Ok(Content::Tombstone),
+            Self::Edit(edit) => edit.annotated(before.winner().ok_or(Rejection::Unknown)?).map(Content::Payload),
             Self::Restore(version) => {
                 before.winner().ok_or(Rejection::Unknown)?;
                 let source = before.version(*version).and_then(|version| version.content.payload());

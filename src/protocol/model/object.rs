@@ -7,6 +7,11 @@
 //!    key that match its GUID, or the version is rejected. As a result, an overwrite cannot make a key disappear from
 //!    listings. Only a delete can.
 //! 3. A bucket's settings are stored as the object with the empty key.
+//! 4. The earlier versions of a key are objects too, with GUIDs of their own ([`archive`]).
+
+pub mod archive;
+pub mod edit;
+pub mod lock;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -30,6 +35,8 @@ pub const USER_HEADERS: &str = "x-amz-meta-";
 pub const TAG: &str = "etag";
 /// In [`Object::system_metadata`]: the id of the multipart upload that made the object.
 pub const UPLOAD: &str = "upload";
+/// The entry of a bucket's settings that has its lifecycle rules. A store schedules the keys of such a bucket.
+pub const LIFECYCLE: &str = "lifecycle";
 /// The bit of a GUID's ninth byte that marks an object.
 const MARK: u8 = 0b10_0000;
 
@@ -86,6 +93,14 @@ impl Object {
         Self { bucket: bucket.to_owned(), key: key.to_owned(), ..Self::default() }
     }
 
+    /// The GUID of its record, if its bucket belongs to that owner.
+    pub fn id(&self, owner: OwnerId) -> BlobId {
+        if self.is_archived() {
+            return BlobId::of_archived(owner, &self.bucket, &self.key, self.version_id());
+        }
+        BlobId::of_key(owner, &self.bucket, &self.key)
+    }
+
     /// Checks its names and headers.
     pub fn validate(&self) -> Result<(), ObjectError> {
         if !is_bucket_name(&self.bucket) {
@@ -133,7 +148,7 @@ impl Content {
         let Some(payload) = self.payload() else { return Ok(()) };
         match (&payload.object, blob.owner()) {
             (None, _) if !blob.is_of_key() => Ok(()),
-            (Some(object), Some(owner)) if blob == BlobId::of_key(owner, &object.bucket, &object.key) => object.validate(),
+            (Some(object), Some(owner)) if blob == object.id(owner) => object.validate(),
             _ => Err(ObjectError::Misplaced),
         }
     }

@@ -12,6 +12,7 @@ use crate::model::horizon::Horizon;
 use crate::model::ids::{ContentHash, NameError, NodeId, Sha256Digest, text_serde};
 use crate::model::object::{Object, ObjectError};
 use crate::model::stamp::Stamp;
+use crate::model::time::WallTime;
 use crate::model::vector_clock::VectorClock;
 
 /// Longest media type and file name of a payload, in bytes. File systems stop at 255; the rest is headroom for other
@@ -19,6 +20,8 @@ use crate::model::vector_clock::VectorClock;
 pub const MAX_TEXT: usize = 1024;
 /// The name in [`Version::more`] that marks a version which covers another one of the same second.
 const SAME_SECOND: &str = "same-second";
+/// The name in [`Version::more`] of the time at which a blob is to be deleted, in milliseconds since 1970.
+const EXPIRES: &str = "expires";
 /// Most bytes in [`Version::more`], names and texts together.
 pub const MAX_MORE: usize = 16 << 10;
 /// Largest payload size that a node accepts from another one, in bytes: a pebibyte, so that sums of sizes do not
@@ -184,6 +187,16 @@ impl Version {
         if covered.iter().any(|other| second(other) == second(self)) {
             self.more.insert(SAME_SECOND.to_owned(), String::new());
         }
+    }
+
+    /// When the blob is to be deleted, if its writer has asked for that.
+    pub fn expires(&self) -> Option<WallTime> {
+        self.more.get(EXPIRES)?.parse().ok().map(WallTime)
+    }
+
+    /// Sets that time, if there is one.
+    pub(crate) fn expire_at(&mut self, time: Option<WallTime>) {
+        self.more.extend(time.map(|time| (EXPIRES.to_owned(), time.0.to_string())));
     }
 
     /// Whether a date in whole seconds, as in HTTP, distinguishes this version from all that it covers.

@@ -107,6 +107,7 @@ impl<S: Store> Node<S> {
         Ok(new_content(&self.records, key, &write.change, before)?.and_then(|content| {
             write.condition.judge(key.blob, before, &content)?;
             let mut version = new_version(&mut self.clock, now, content, before, me)?;
+            version.expire_at(write.expires);
             if let Change::Restore(source) = write.change {
                 // The fields of later releases belong to the content.
                 version.more = before.version(source).map(|source| source.more.clone()).unwrap_or_default();

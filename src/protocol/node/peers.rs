@@ -75,7 +75,7 @@ impl<S: Store> Node<S> {
             Request::Partitions(_) => Answer::Partitions(self.partitions()),
             Request::Pin(asked) => return Ok(self.on_pin(now, from, call, asked, out)?.map(Err)),
             Request::Submit(submission) => Answer::Submitted(self.on_submission(now, from, submission, out)),
-            Request::Barrier(asked) => Answer::Barrier(self.on_last_vote(asked)),
+            Request::Barrier(asked) => Answer::Barrier(self.on_last_vote(now, asked)),
             Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => return Ok(Some(Err(BUSY))),
             Request::Freeze(freeze) => Answer::Frozen(Box::new(self.on_freeze(now, freeze, out)?)),
             Request::Sketches(sketches) => Answer::Sketches(sketches_of(&sketches, &self.records)?),

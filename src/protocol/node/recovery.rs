@@ -301,7 +301,9 @@ fn undecided_versions(survivors: &BTreeMap<NodeId, Frozen>) -> Vec<RecordEntry> 
     let pinned: BTreeSet<_> = survivors.values().flat_map(|frozen| &frozen.pinned).collect();
     let mut records: BTreeMap<BlobId, Record> = BTreeMap::new();
     for (outcome, version) in batches.values().filter_map(|accepted| accepted.batch.outcomes()).flat_map(|outcomes| outcomes.versions()) {
-        if version.content.payload().is_none_or(|payload| payload.is_settings() || pinned.contains(&payload.hash)) {
+        // An archived version takes over bytes that its key has held.
+        let is_archived = version.object().is_some_and(|object| object.is_archived());
+        if is_archived || version.content.payload().is_none_or(|payload| payload.is_settings() || pinned.contains(&payload.hash)) {
             records.entry(outcome.request.blob).or_default().insert(version.clone());
         }
     }

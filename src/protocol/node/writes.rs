@@ -109,9 +109,9 @@ impl<S: Store> Node<S> {
         self.with_writes(now, out, |writes, cx| writes.on_read(cx, call, barrier));
     }
 
-    pub(super) fn on_last_vote(&self, asked: LastVoteRequest) -> LastVote {
+    pub(super) fn on_last_vote(&self, now: Now, asked: LastVoteRequest) -> LastVote {
         let is_ours = self.history.founding().is_some_and(|founding| founding.id == asked.history);
-        LastVote { slot: self.history.last_vote().filter(|_| is_ours) }
+        LastVote { slot: self.history.last_vote().filter(|_| is_ours), time: now.wall }
     }
 
     /// A peer asks for pins. Returns a refusal, or `None` if the answer goes out as an output of its own.

@@ -39,7 +39,7 @@ pub(crate) fn new_content(
     // An upload brings its bytes, but a restored version must find them here: other nodes may delete them
     // meanwhile, because this version was covered. While this record waits for the disk, the bytes may be here only
     // for another blob, which is about to release them.
-    if let (Change::Restore(_), Content::Payload(payload)) = (change, &content)
+    if let (Change::Restore(_) | Change::Edit(_), Content::Payload(payload)) = (change, &content)
         && (records.is_pending(key) || !records.holds(payload.hash)?)
     {
         return Ok(Err(WriteError::NotHere(payload.hash)));

@@ -14,7 +14,9 @@ use crate::model::admission::Seal;
 use crate::model::condition::Condition;
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::object::edit::Edit;
 use crate::model::record::{content_size, record_size};
+use crate::model::time::WallTime;
 use crate::model::version::{Content, MAX_SIZE, Malformed};
 
 /// Most pins that a node holds for others.
@@ -48,6 +50,12 @@ pub struct WriteRequest {
     /// The origin's signature, where a guest may vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seal: Option<Seal>,
+    /// The change, if it is an edit. The content is a tombstone then, and has no meaning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edit: Option<Box<Edit>>,
+    /// When the new version is to be deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<WallTime>,
 }
 
 fn is_unconditional(condition: &Condition) -> bool {
@@ -58,7 +66,7 @@ impl WriteRequest {
     /// About how many bytes of JSON it takes; never too few.
     pub fn weight(&self) -> usize {
         let seen: usize = self.seen.iter().map(|entry| record_size(&entry.versions)).sum();
-        256 + content_size(&self.content) + self.condition.weight() + seen
+        256 + content_size(&self.content) + self.condition.weight() + seen + self.edit.as_deref().map_or(0, Edit::weight)
     }
 }
 
@@ -146,6 +154,9 @@ pub struct LastVote {
     /// have forgotten a vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u64>,
+    /// The time on the receiver's clock.
+    #[serde(default)]
+    pub time: WallTime,
 }
 
 /// Tells a node that a recovery begins, or has failed.

@@ -22,7 +22,7 @@ use super::{Context, Effect, WritePurpose};
 use crate::io::{Barrier, Outbox, Output, Reply, Unavailable};
 use crate::model::calls::ClientCall;
 use crate::model::ids::NodeId;
-use crate::model::time::Instant;
+use crate::model::time::{Instant, WallTime};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::wire::{LastVoteRequest, Request};
@@ -46,6 +46,7 @@ const SLOT_TIMEOUT: Duration = Duration::from_millis(100);
 struct Reader {
     call: ClientCall,
     until: Instant,
+    wants_time: bool,
 }
 
 #[derive(Debug)]
@@ -59,6 +60,8 @@ struct Round {
     /// The greatest slot so far, and the voter that named it.
     slot: (u64, Option<NodeId>),
     answered: BTreeSet<NodeId>,
+    /// The earliest time on the clocks of those voters.
+    time: WallTime,
     /// How often it has asked.
     tries: u32,
     /// When to ask further voters or, once enough have answered, for the slot.
@@ -120,7 +123,7 @@ impl Barriers {
     }
 
     pub(super) fn on_read(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, barrier: Barrier) {
-        let lane = usize::from(barrier == Barrier::Quorum);
+        let lane = usize::from(matches!(barrier, Barrier::Quorum | Barrier::Clock));
         if let Some(why) = cx.obstacle(needed(lane, cx)).or((self.readers >= MAX_READERS).then_some(Unavailable::Busy)) {
             cx.counters.barriers_failed += 1;
             return cx.output(reply(call, Err(why)));
@@ -128,7 +131,7 @@ impl Barriers {
         if is_planted(Bug::NoBarrier) {
             return cx.output(reply(call, Ok(cx.counters.early_versions)));
         }
-        let reader = Reader { call, until: cx.now.instant + TIMEOUT };
+        let reader = Reader { call, until: cx.now.instant + TIMEOUT, wants_time: barrier == Barrier::Clock };
         if barrier == Barrier::List {
             self.lists_until = reader.until;
         }
@@ -137,13 +140,13 @@ impl Barriers {
         asking.back_mut().filter(|_| is_planted(Bug::BarrierJoined)).map_or(waiting, |round| &mut round.readers).push_back(reader);
     }
 
-    pub(super) fn on_answer(&mut self, number: u64, (voter, asked): (NodeId, Instant), slot: Option<u64>, now: Instant) {
-        self.round_trips.note(voter, asked, slot.is_some(), now);
+    pub(super) fn on_answer(&mut self, number: u64, (voter, asked): (NodeId, Instant), vote: Option<(u64, WallTime)>, now: Instant) {
+        self.round_trips.note(voter, asked, vote.is_some(), now);
         let Some(round) = self.lanes.iter_mut().flat_map(|lane| &mut lane.asking).find(|round| round.number == number) else {
             return;
         };
-        match slot {
-            Some(slot) => round.count(voter, slot),
+        match vote {
+            Some(vote) => round.count(voter, vote),
             None if round.tries == 1 => round.ask_at = now,
             None => {}
         }
@@ -195,7 +198,9 @@ impl Lane {
         }
         let is_current = cx.history.is_complete() && !cx.history.is_superseded();
         while let Some(round) = self.applying.pop_front_if(|round| is_current && round.slot.0 <= cx.history.applied()) {
-            round.readers.into_iter().for_each(|reader| cx.output(reply(reader.call, Ok(round.early_versions))));
+            for reader in round.readers {
+                cx.output(reply(reader.call, Ok(if reader.wants_time { round.time.0 } else { round.early_versions })));
+            }
         }
         let Some(round) = self.applying.front_mut().filter(|round| round.ask_at <= cx.now.instant) else { return };
         round.ask_at = cx.now.instant + REPEAT;
@@ -234,8 +239,8 @@ impl Lane {
         }
         let counts_itself = cx.history.voters().voters.contains(&cx.me()) || is_planted(Bug::LearnerCountsItself);
         if let Some(slot) = cx.history.last_vote().filter(|_| counts_itself) {
-            let me = cx.me();
-            self.asking.iter_mut().filter(|round| !round.answered.contains(&me)).for_each(|round| round.count(me, slot));
+            let (me, time) = (cx.me(), cx.now.wall);
+            self.asking.iter_mut().filter(|round| !round.answered.contains(&me)).for_each(|round| round.count(me, (slot, time)));
         }
         if let Some(answered) = self.asking.iter().position(|round| round.answered.len() >= needed) {
             let ended = self.asking.drain(..=answered).reduce(|earlier, later| later.serving(earlier));
@@ -254,7 +259,17 @@ impl Round {
     fn new(number: u64, readers: VecDeque<Reader>, cx: &Context<'_, impl Store>) -> Self {
         // This node's own slots include those of all earlier epochs.
         let (epoch, slot, early_versions) = (cx.history.voters().number, (cx.history.decided(), None), cx.counters.early_versions);
-        Self { number, readers, epoch, early_versions, slot, answered: BTreeSet::new(), tries: 0, ask_at: cx.now.instant }
+        Self {
+            number,
+            readers,
+            epoch,
+            early_versions,
+            slot,
+            answered: BTreeSet::new(),
+            time: WallTime(u64::MAX),
+            tries: 0,
+            ask_at: cx.now.instant,
+        }
     }
 
     /// Takes over the readers of an earlier round.
@@ -263,7 +278,9 @@ impl Round {
         Self { readers: earlier.readers, ..self }
     }
 
-    fn count(&mut self, voter: NodeId, slot: u64) {
+    fn count(&mut self, voter: NodeId, (slot, time): (u64, WallTime)) {
+        self.time =
+            if is_planted(Bug::LatestClockTrusted) && !self.answered.is_empty() { self.time.max(time) } else { self.time.min(time) };
         self.answered.insert(voter);
         self.slot = self.slot.max((slot, Some(voter)));
     }

@@ -9,20 +9,26 @@
 //!    repeats that. So no request takes effect twice.
 //! 3. Judging changes nothing here. If the slot is decided otherwise, the verdicts are void and nobody has seen them.
 
+mod versioning;
+
 use std::collections::BTreeMap;
 
+use self::versioning::{Stop, Versions};
 use super::consistency::incarnation;
 use super::queue::{Queue, Queued};
 use super::{Context, may_write};
 use crate::history::ordered::{BATCH_BUDGET, MAX_BATCH};
-use crate::history::outcome::{Outcome, Outcomes, Verdict};
+use crate::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, NodeId};
+use crate::model::object::Object;
+use crate::model::object::archive::{self, Versioning};
+use crate::model::object::edit::Action;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
-use crate::model::version::Version;
+use crate::model::version::{Content, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::write::new_version;
@@ -33,6 +39,8 @@ const MAX_UNAPPLIED: u64 = 2;
 
 /// A guest's request may hold up the others in one of this many slots.
 const GUESTS_TURN: u64 = 8;
+/// Most outcomes of one request: for its key, for the version that it replaces, and for two other archived objects.
+const MAX_OUTCOMES: usize = 4;
 
 /// The state of the blobs as of the next outcome.
 struct Judge {
@@ -43,6 +51,8 @@ struct Judge {
     /// The settings that were read last from the records. The requests of a slot usually go to one bucket.
     settings: Option<(BlobId, Record)>,
     is_majority_full: bool,
+    /// The outcomes for the archived objects that the last request has changed.
+    archived: Vec<Outcome>,
 }
 
 /// The outcomes of the next slot; `None` if there is nothing to propose now.
@@ -58,17 +68,19 @@ pub(super) fn next_slot(
     let Some(history) = cx.history_origin().filter(|_| !is_held_back) else { return Ok(None) };
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
-    let mut judge = Judge { history, unmerged, settings: None, is_majority_full };
+    let mut judge = Judge { history, unmerged, settings: None, is_majority_full, archived: vec![] };
     let mut slot = Outcomes { period: cx.history.tail().next_period(cx.now.instant), list: vec![] };
     let (mut bytes, mut void) = (0, Vec::new());
     for queued in queue.iter() {
         let request = &queued.request;
         // Only the store's index tells whether a bucket is empty, so it must have all earlier outcomes.
         let must_wait = request.condition.empty_bucket().is_some() && (unapplied > 0 || !slot.list.is_empty());
-        if must_wait && !cx.members.trusts(queued.account) && !cx.history.decided().is_multiple_of(GUESTS_TURN) {
+        if must_wait && !cx.members.trusts(queued.account) && !cx.history.decided().is_multiple_of(GUESTS_TURN)
+            || judge.must_wait(cx, request)
+        {
             continue;
         }
-        if must_wait || slot.list.len() == MAX_BATCH || bytes >= BATCH_BUDGET {
+        if must_wait || slot.list.len() + MAX_OUTCOMES > MAX_BATCH || bytes >= BATCH_BUDGET {
             break;
         }
         let Some(verdict) = judge.verdict(cx, queued, slot.period)? else {
@@ -76,8 +88,10 @@ pub(super) fn next_slot(
             continue;
         };
         let outcome = Outcome { request: request.id, origin: request.origin, verdict };
-        bytes += outcome.weight();
-        slot.list.push(outcome);
+        for outcome in judge.archived.drain(..).chain([outcome]) {
+            bytes += outcome.weight();
+            slot.list.push(outcome);
+        }
     }
     // An origin learns from the new period that its request has expired.
     let is_needed = queue.wants_slot(cx.history.decided()) || !void.is_empty() && slot.period > cx.history.tail().period();
@@ -86,11 +100,19 @@ pub(super) fn next_slot(
 }
 
 impl Judge {
+    /// Whether the request needs the store's index of a key's archived versions, and that may lack one. A version is
+    /// only ever archived by a write of its key's record.
+    fn must_wait(&self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> bool {
+        let blob = request.id.blob;
+        request.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Destroy(_)))
+            && (self.unmerged.contains_key(&blob) || cx.records.is_pending(cx.records.key(blob)))
+    }
+
     /// The verdict on a request in a slot of that period; `None` if this node must not judge it.
     fn verdict(&mut self, cx: &mut Context<'_, impl Store>, queued: &Queued, period: u64) -> Result<Option<Verdict>, StoreError> {
         let request = &queued.request;
         let is_timely = (period.saturating_sub(1)..=period).contains(&request.period) || is_planted(Bug::NoExpiry);
-        let is_provable = may_write(cx.members.me(), request.id.blob) || request.seal.is_some();
+        let is_provable = may_write(cx.members.me(), request.id.blob) || request.seal.is_some() || request.edit.is_some();
         if !is_timely || !is_provable || queued.is_bare && !cx.history.is_only_voter() {
             return Ok(None);
         }
@@ -106,16 +128,59 @@ impl Judge {
             // Other nodes would take the version for a replay.
             return Ok(None);
         }
-        let made = self.check_bucket(cx, request)?.and_then(|()| self.version(cx, request, &before));
-        Ok(Some(match made {
-            Ok(version) => {
-                if !is_planted(Bug::BatchUnseen) {
-                    self.unmerged.insert(request.id.blob, version.clone());
+        let mut made = match self.versions(cx, request, &before) {
+            Ok(made) => made,
+            Err(Stop::Rejected(rejection)) => return Ok(Some(Verdict::Rejected(rejection))),
+            Err(Stop::Store(error)) => return Err(error),
+        };
+        for (blob, version) in &mut made {
+            cx.credentials.iter().for_each(|credentials| credentials.sign_version(*blob, version));
+            self.unmerged.extend((!is_planted(Bug::BatchUnseen)).then(|| (*blob, version.clone())));
+        }
+        let (own, replaced) = (made.remove(&request.id.blob), before.winning_hash().is_some());
+        let written = |version| Verdict::Written { version: Box::new(version), replaced };
+        let verdict = own.map(written).or_else(|| Some(Verdict::Repeated { version: made.values().next()?.id(), replaced }));
+        let outcome =
+            |(blob, version)| Outcome { request: RequestId { blob, ..request.id }, origin: request.origin, verdict: written(version) };
+        self.archived.extend(made.into_iter().map(outcome));
+        Ok(verdict)
+    }
+
+    /// The versions that a request makes, unsigned, by their blobs.
+    fn versions(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        request: &WriteRequest,
+        before: &Record,
+    ) -> Result<BTreeMap<BlobId, Version>, Stop> {
+        self.check_bucket(cx, request)??;
+        let (blob, new) = (request.id.blob, request.content.payload().and_then(|payload| payload.object.as_deref()));
+        if archive::key_of(before).is_some() || new.is_some_and(Object::is_archived) {
+            return Err(Rejection::Archived.into());
+        }
+        // A delete by GUID names no bucket, but the version that it replaces does.
+        let named = new.or(before.winner().and_then(Version::object)).map(|object| (&object.bucket, &object.key));
+        let named = request.edit.as_ref().map(|edit| (&edit.bucket, &edit.key)).or(named).filter(|(_, key)| !key.is_empty());
+        if let Some(((bucket, key), owner)) = named.zip(blob.owner()) {
+            let settings = self.settings(cx, request, request.bucket.unwrap_or_else(|| BlobId::of_key(owner, bucket, "")))?;
+            if request.edit.is_some() || Versioning::of(&settings).is_some() {
+                let name = Object::new(bucket, key);
+                if name.id(owner) != blob || name.validate().is_err() {
+                    return Err(Rejection::Unknown.into());
+                } else if !may_write(cx.members.me(), blob) {
+                    return Err(Rejection::GuestCoordinates.into());
                 }
-                Verdict::Written { version: Box::new(version), replaced: before.winning_hash().is_some() }
+                return Versions { judge: self, cx, request, owner, name, settings, before, made: BTreeMap::new() }.judge();
             }
-            Err(rejection) => Verdict::Rejected(rejection),
-        }))
+        } else if request.edit.is_some() {
+            return Err(Rejection::Unknown.into());
+        }
+        request.condition.judge(blob, before, &request.content)?;
+        versioning::check_replaceable(request, before)?;
+        let mut version = self.new_version(cx, request.content.clone(), before)?;
+        version.expire_at(request.expires);
+        request.seal.into_iter().filter(|_| cx.credentials.is_some()).for_each(|seal| seal.attach(&mut version));
+        Ok([(blob, version)].into())
     }
 
     /// Adds to the record of a blob the versions that the request brings and those of earlier outcomes.
@@ -153,17 +218,12 @@ impl Judge {
         Ok(if adds && self.is_majority_full { Err(Rejection::NoRoom) } else { Ok(()) })
     }
 
-    fn version(&self, cx: &mut Context<'_, impl Store>, request: &WriteRequest, before: &Record) -> Result<Version, Rejection> {
-        request.condition.judge(request.id.blob, before, &request.content)?;
-        let mut version = new_version(cx.clock, cx.now, request.content.clone(), before, self.history)?;
+    fn new_version(&self, cx: &mut Context<'_, impl Store>, content: Content, before: &Record) -> Result<Version, Rejection> {
+        let version = new_version(cx.clock, cx.now, content, before, self.history)?;
         // Other nodes would refuse every call that carries this slot.
         let horizon = Horizon::at(cx.now.wall);
         if !horizon.reaches(version.stamp) || cx.members.me().owner() != OwnerId::FOUNDER && !horizon.reaches_easily(version.stamp) {
             return Err(Rejection::StampsExhausted);
-        }
-        if let Some(credentials) = cx.credentials {
-            request.seal.into_iter().for_each(|seal| seal.attach(&mut version));
-            credentials.sign_version(request.id.blob, &mut version);
         }
         Ok(version)
     }

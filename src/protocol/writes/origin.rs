@@ -167,7 +167,10 @@ impl Origin {
             before = cx.records.record(key)?;
             condition.0.insert(0, Precondition::HasVersion(version));
         }
+        let edit = if let Change::Edit(edit) = &write.change { Some(edit.clone()) } else { None };
+        condition.0.extend(edit.is_some().then_some(Precondition::KnowsEdits));
         let content = match (new_content(cx.records, key, &write.change, &before)?, cx.history.tail().outcome_of(id)) {
+            _ if edit.is_some() => Content::Tombstone,
             (Ok(content), _) => content,
             // An earlier attempt has restored the version, and so replaced it.
             (Err(WriteError::Rejected(Rejection::NoSuchVersion)), Some(_)) => {
@@ -175,7 +178,18 @@ impl Origin {
             }
             (Err(error), _) => return Ok(Err(error)),
         };
-        let request = WriteRequest { id, origin: cx.me(), period: 0, content, condition, bucket, seen: vec![], seal: None };
+        let request = WriteRequest {
+            id,
+            origin: cx.me(),
+            period: 0,
+            content,
+            condition,
+            bucket,
+            seen: vec![],
+            seal: None,
+            edit,
+            expires: write.expires,
+        };
         let extension = second_node::extension(&request.content);
         let (copies, until, attempts) = ((write.copies, write.timeout), cx.now.instant + TIMEOUT, BTreeMap::new());
         let client = Client { request, copies, stage: Stage::Waiting, until, extension, has_left: false, attempts };
@@ -317,7 +331,7 @@ impl Origin {
     fn submit(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue, call: ClientCall, is_bare: bool) {
         self.has_news |= self.large.remove(&call).is_some();
         let Some(client) = self.clients.get_mut(&call) else { return };
-        let WriteRequest { id, period, content, .. } = &client.request;
+        let WriteRequest { id, period, content, edit, .. } = &client.request;
         // The outcome of another attempt may have ended the pins.
         if let Some(verdict) = cx.history.tail().answer_to(*id, *period).map(|decided| decided.verdict.clone()) {
             return self
@@ -327,7 +341,8 @@ impl Origin {
         }
         let has_voting_guest =
             || cx.members.others().map(|(member, _)| member).chain([cx.members.me()]).any(|member| member.is_voting_guest());
-        let sealer = cx.credentials.filter(|_| has_voting_guest()).zip(cx.history_origin());
+        // The seal of an edit would let a guest delete the key.
+        let sealer = cx.credentials.filter(|_| edit.is_none() && has_voting_guest()).zip(cx.history_origin());
         let seal = sealer.map(|(credentials, history)| credentials.seal(history, (*period, cx.now.wall), id.blob, content));
         if !client.has_left {
             client.until = cx.now.instant + TIMEOUT;

@@ -23,6 +23,12 @@ pub enum Denial {
     HasSettings,
     /// The objects are public, but their list is not.
     NotListable,
+    /// The public access block of the bucket forbids the change.
+    PublicAccessBlocked,
+    /// The client may upload an object, but not make it public.
+    PublicUpload,
+    /// A retention or a legal hold protects the version.
+    Locked,
     /// Only the root key and the admin key may do this.
     NeedsRootKey,
     /// Only the admin key may do this.
@@ -78,6 +84,15 @@ impl Denial {
                 "This bucket has settings, such as a quota, public access or eventual consistency, so removing it needs the admin \
                  right. Ask for a key that has it.",
             ),
+            Self::PublicAccessBlocked => {
+                forbidden("public-access-blocked", "The public access block of this bucket forbids that. Remove the block first.")
+            }
+            Self::PublicUpload => forbidden(
+                "right",
+                "Making an object public needs the admin right on its bucket, unless `gossip-cdn bucket set BUCKET \
+                 --public-uploads true` has allowed it.",
+            ),
+            Self::Locked => forbidden("locked", "This version is protected by a retention period or a legal hold; nothing was changed."),
             Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
             Self::NeedsRootKey => {
                 forbidden("right", "An issued key cannot add or expel nodes. Use the root key, or run the command on the node's machine.")

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, Reachability, VersionId};
+use gossip_cdn_protocol::{BlobId, Reachability, VersionId, WallTime};
 use gossip_cdn_store::version_cost;
 
 use super::Blobs;
@@ -50,12 +50,14 @@ pub struct WriteOptions {
     pub copies: Copies,
     /// Whether a write in an eventual bucket also waits until the live members serve it, as S3 clients expect.
     pub awaits_visibility: bool,
+    /// When a blob outside buckets is to be deleted.
+    pub expires: Option<WallTime>,
 }
 
 impl WriteOptions {
     pub(crate) fn write(&self, blob: Option<BlobId>, change: Change) -> Write {
         let (condition, name, Copies { wanted, timeout }) = (self.condition.clone(), self.name.clone(), self.copies);
-        Write { condition, name, copies: wanted, timeout, ..Write::new(blob, change) }
+        Write { condition, name, copies: wanted, timeout, expires: self.expires, ..Write::new(blob, change) }
     }
 }
 
@@ -98,7 +100,12 @@ impl Blobs {
 
     /// Writes the bytes, type and name of a live version again, over all others.
     pub async fn restore(&self, author: Principal, blob: BlobId, version: VersionId, options: &WriteOptions) -> Result<Written, Error> {
-        let (blobs, write) = (self.clone(), options.write(Some(blob), Change::Restore(version)));
+        self.rewrite(author, (blob, version), options.write(Some(blob), Change::Restore(version))).await
+    }
+
+    /// Submits a write that names the bytes of a live version again. Fetches them first if they are not here.
+    pub(crate) async fn rewrite(&self, author: Principal, (blob, version): (BlobId, VersionId), write: Write) -> Result<Written, Error> {
+        let blobs = self.clone();
         // The bytes may be cache. The pin keeps them until the new version does, even if the client goes away.
         let restoring = async move {
             let (store, record) = (blobs.store.clone(), blobs.store.blob(blob)?.unwrap_or_default());

@@ -2,10 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_cdn_protocol::model::object::archive::{VERSIONING, Versioning};
+use gossip_cdn_protocol::model::object::lock::LockSettings;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::writes::consistency::{self, CONSISTENCY, EVENTUAL, INCARNATION};
 use gossip_cdn_protocol::{BlobId, Stamp, StoreError, VectorClock, WallTime};
 use gossip_cdn_store::Store;
+
+use super::documents::{Document, Policy, PublicAccessBlock};
+use crate::Error;
+use crate::auth::Denial;
 
 /// The entry that says when the bucket was created, in milliseconds since 1970. Only changed settings have it.
 const CREATED: &str = "created";
@@ -31,9 +37,11 @@ pub struct BucketConfig {
     pub max_objects: Option<u64>,
     /// Whether each node reads and writes the objects on its own, instead of in the order of the log.
     pub is_eventual: bool,
-    /// Entries that this release does not know. They are written back unchanged, so that a change at an older node
+    /// Whether the bucket keeps versions; `None` if it never has.
+    pub versioning: Option<Versioning>,
+    /// The [`Document`]s, and entries that this release does not know. They are written back unchanged, so that a change at an older node
     /// does not erase the settings of a newer one.
-    unknown: BTreeMap<String, String>,
+    other: BTreeMap<String, String>,
 }
 
 /// The record of a bucket's settings, as this node has it.
@@ -61,9 +69,10 @@ impl StoredSettings {
             .map(|(written, entries)| entries.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(written, WallTime).min(written));
         let changed = live.map(|(_, object)| &object.system_metadata).filter(|entries| !entries.is_empty());
         let mut config = changed.map(BucketConfig::decode).reduce(BucketConfig::restricted_by).unwrap_or_default();
-        config.is_eventual = consistency::is_eventual(&record);
+        (config.is_eventual, config.versioning) = (consistency::is_eventual(&record), Versioning::of(&record));
         if created.is_none() {
             config.set_public("", false);
+            config.other.clear();
         }
         Ok(Self { config, created, incarnation: consistency::incarnation(&record), clock: record.join() })
     }
@@ -72,12 +81,77 @@ impl StoredSettings {
 impl BucketConfig {
     /// Whether everybody may read the object `key`, and so every object whose key starts with `key`.
     pub fn is_public(&self, key: &str) -> bool {
+        self.has_public_prefix(key) && !self.access_block().ignore_acls || self.policy().read.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether a public prefix covers the key, whatever the policy and the public access block say.
+    pub fn has_public_prefix(&self, key: &str) -> bool {
         self.public.iter().any(|prefix| key.starts_with(prefix))
     }
 
+    /// Whether everybody may list the keys that start with `prefix`.
+    pub fn may_all_list(&self, prefix: &str) -> bool {
+        let Policy { list, list_exactly, .. } = self.policy();
+        self.is_listable && self.has_public_prefix(prefix) && !self.access_block().ignore_acls
+            || list.iter().any(|allowed| prefix.starts_with(allowed))
+            || list_exactly.iter().any(|allowed| allowed == prefix)
+    }
+
+    /// The prefixes under which everybody may read, by the settings or by the policy.
+    pub fn public_prefixes(&self) -> BTreeSet<String> {
+        self.public.iter().cloned().chain(self.policy().read).filter(|prefix| self.is_public(prefix)).collect()
+    }
+
+    /// The policy in force. It is empty if there is none.
+    pub fn policy(&self) -> Policy {
+        self.document().filter(|_| !self.access_block().ignore_policy).unwrap_or_default()
+    }
+
+    /// The public access block. By default it blocks nothing.
+    pub fn access_block(&self) -> PublicAccessBlock {
+        self.document().unwrap_or_default()
+    }
+
+    /// Whether every write adds a version.
+    pub fn keeps_versions(&self) -> bool {
+        self.versioning == Some(Versioning::Enabled)
+    }
+
+    /// The setting of that type, if the bucket has it.
+    pub fn document<T: Document>(&self) -> Option<T> {
+        serde_json::from_str(self.other.get(T::NAME)?).ok()
+    }
+
+    /// Sets or removes the setting of that type.
+    pub fn set_document<T: Document>(&mut self, document: Option<&T>) {
+        self.other.remove(T::NAME);
+        self.other.extend(document.and_then(|document| Some((T::NAME.to_owned(), serde_json::to_string(document).ok()?))));
+    }
+
+    /// Checks that the settings `before` may become these. `may_be_strong` is false at a guest without a vote.
+    pub(super) fn check_change(&self, before: &Self, may_be_strong: bool) -> Result<(), Error> {
+        let (block, refuse) = (before.access_block(), |why: &str| Err(Error::BucketState(why.to_owned())));
+        let opens = self.public.iter().any(|prefix| !before.has_public_prefix(prefix)) || self.is_listable && !before.is_listable;
+        if block.block_acls && opens || block.block_policy && self.document::<Policy>().is_some_and(|new| Some(new) != before.document()) {
+            Err(Denial::PublicAccessBlocked.into())
+        } else if self.versioning.is_some() && (self.is_eventual || !may_be_strong) {
+            refuse("Only a strong bucket can keep versions, and a bucket that has kept versions stays strong.")
+        } else if self.document::<LockSettings>().is_some() && !self.keeps_versions() {
+            refuse("Object lock needs versioning to be enabled, and to stay so.")
+        } else {
+            Ok(())
+        }
+    }
+
     /// Resolves concurrent changes. An object is public or listable only if both say so. The lower quota applies.
-    fn restricted_by(self, other: Self) -> Self {
-        let public = self.public.union(&other.public).filter(|prefix| self.is_public(prefix) && other.is_public(prefix)).cloned().collect();
+    fn restricted_by(mut self, other: Self) -> Self {
+        self.other.retain(|name, policy| name != Policy::NAME || other.other.get(name) == Some(policy));
+        let public = self
+            .public
+            .union(&other.public)
+            .filter(|prefix| self.has_public_prefix(prefix) && other.has_public_prefix(prefix))
+            .cloned()
+            .collect();
         let lower = |one: Option<u64>, other: Option<u64>| one.into_iter().chain(other).min();
         let (max_bytes, max_objects) = (lower(self.max_bytes, other.max_bytes), lower(self.max_objects, other.max_objects));
         Self { public, is_listable: self.is_listable && other.is_listable, max_bytes, max_objects, ..self }
@@ -90,7 +164,7 @@ impl BucketConfig {
     /// Makes everything under a prefix public or private. A wider prefix that is public stays public.
     pub fn set_public(&mut self, prefix: &str, is_public: bool) {
         self.public.retain(|held| !held.starts_with(prefix));
-        if is_public && !self.is_public(prefix) {
+        if is_public && !self.has_public_prefix(prefix) {
             self.public.insert(prefix.to_owned());
         }
         // A bucket that is made public again later must not be listable by surprise.
@@ -102,12 +176,12 @@ impl BucketConfig {
         for (name, value) in entries {
             match name.split_once(':').unwrap_or((name, "")) {
                 // These are read from the record as a whole.
-                (CREATED | INCARNATION | CONSISTENCY, "") => {}
+                (CREATED | INCARNATION | CONSISTENCY | VERSIONING, "") => {}
                 (PUBLIC, prefix) => drop(config.public.insert(prefix.to_owned())),
                 (LISTABLE, "") => config.is_listable = true,
                 (MAX_BYTES, "") => config.max_bytes = value.parse().ok(),
                 (MAX_OBJECTS, "") => config.max_objects = value.parse().ok(),
-                _ => drop(config.unknown.insert(name.clone(), value.clone())),
+                _ => drop(config.other.insert(name.clone(), value.clone())),
             }
         }
         config
@@ -127,7 +201,8 @@ impl BucketConfig {
         let numbers = numbers.into_iter().filter_map(|(name, number)| Some((name.to_owned(), number?.to_string())));
         let mode = self.is_eventual.then(|| (CONSISTENCY.to_owned(), EVENTUAL.to_owned()));
         let incarnation = (incarnation != Stamp::default()).then(|| (INCARNATION.to_owned(), incarnation.to_string()));
-        flags.chain(numbers).chain(mode).chain(incarnation).chain(self.unknown).collect()
+        let versioning = self.versioning.map(|state| (VERSIONING.to_owned(), state.name().to_owned()));
+        flags.chain(numbers).chain(mode).chain(versioning).chain(incarnation).chain(self.other).collect()
     }
 }
 

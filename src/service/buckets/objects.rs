@@ -87,7 +87,7 @@ impl Buckets {
     }
 
     /// Submits a write. If the bucket turns out to have no settings, but exists or may be created, writes them first.
-    async fn write(
+    pub(super) async fn write(
         &self,
         author: &Principal,
         bucket: &str,

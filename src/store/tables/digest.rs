@@ -51,6 +51,7 @@ impl Digest {
         digest.add_table(view, tables::NAMES)?;
         digest.add_table(view, tables::IDS)?;
         digest.add_table(view, tables::OBJECTS)?;
+        digest.add_table(view, tables::ARCHIVE)?;
         digest.add_usage(&view.meta(tables::USAGE)?.unwrap_or_default());
         for row in view.range(tables::BUCKET_USAGE, ..)? {
             row.map(|(bucket, counters)| digest.add_bucket(bucket.value(), counters.value()))?;

@@ -108,8 +108,12 @@ pub(crate) fn update(rows: &mut impl IndexRows, blob: BlobId, old: Option<&Recor
         };
         tally(&mut usage.live_blobs);
         if let Some((object, owner)) = payload.object.as_deref().zip(blob.owner()) {
-            let key = objects::index_key(owner, &object.bucket, &object.key);
-            rows.set(tables::OBJECTS, &key, &objects::index_value(winner.stamp, payload, object), is_there);
+            let value = objects::index_value(winner.written(), payload, object);
+            if object.is_archived() {
+                rows.set(tables::ARCHIVE, &objects::versions::archive_key(owner, object, winner.written()), &value, is_there);
+            } else {
+                rows.set(tables::OBJECTS, &objects::index_key(owner, &object.bucket, &object.key), &value, is_there);
+            }
             continue;
         }
         rows.set(tables::NEWEST, &stamp, (), is_there);

@@ -140,6 +140,7 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
     transaction.delete_table(tables::NAMES.definition)?;
     transaction.delete_table(tables::IDS.definition)?;
     transaction.delete_table(tables::OBJECTS.definition)?;
+    transaction.delete_table(tables::ARCHIVE.definition)?;
     transaction.delete_table(tables::BUCKET_USAGE.definition)?;
     transaction.delete_table(tables::MISSING.definition)?;
     transaction.delete_table(tables::DAMAGED.definition)?;
@@ -148,7 +149,7 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
 
 /// Rebuilds what follows from all records: indexes, counters, and which payloads are missing. The next durable commit
 /// brings it to the disk.
-pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
+pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, Error> {
     let begin = || Ok(database.begin_read()?);
     let known: Usage = Memtables::default().view(begin)?.meta(tables::USAGE)?.unwrap_or_default();
     let mut usage = Usage {
@@ -167,7 +168,7 @@ pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
         let page: Vec<_> = page
             .map(|row| row.and_then(|(key, row)| Ok((*key.value(), encoding::record_of(row.value())?))))
             .collect::<Result<_, Error>>()?;
-        let mut batch = Batch::new(recent.change(0, begin)?, &pins, usage, BTreeSet::new());
+        let mut batch = Batch::new(recent.change(0, begin)?, (&pins, hasher), usage, BTreeSet::new());
         page.iter().try_for_each(|(key, record)| batch.follow(key, None, record))?;
         usage = batch.finish()?.0.usage;
         opening::change(database, Durability::None, |transaction| recent.freeze(0).put_into(transaction))?;

@@ -7,7 +7,8 @@
 //!
 //! 1. The indexes always match the records ([`crate::tables::indexes`]).
 //! 2. A record claims the payloads of its live versions. After an overwrite, it also claims the old payload until the
-//!    new payload has arrived on this node. A delete releases the old payload immediately.
+//!    new payload has arrived on this node. A delete releases the old payload immediately. In a bucket with
+//!    versioning, both wait for the record that archives the old version.
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
 //! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. The pins of
 //!    undecided writes are stored ([`pinning`]).
@@ -28,16 +29,19 @@ mod pinning;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::Layout;
+use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::{ContentHash, Persist, Record, Version};
 use redb::Error;
 
 use crate::bucket_usage::UsageChanges;
 use crate::folder::Folder;
 use crate::history::Changing;
+use crate::objects::schedule;
 use crate::payloads::damage::Evidence;
 use crate::payloads::pins::Pins;
+use crate::tables::indexes::IndexRows as _;
 use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes, inline, retained};
 use crate::view::Changes;
 use crate::{INLINE_MAX, Identity, Usage};
@@ -46,6 +50,7 @@ use crate::{INLINE_MAX, Identity, Usage};
 pub(crate) struct Batch<'pins> {
     rows: Changes,
     pins: &'pins Pins,
+    hasher: &'pins ItemHasher,
     /// The counters as they are stored.
     known: Usage,
     buckets: UsageChanges,
@@ -96,11 +101,17 @@ pub(crate) struct Outcome {
 
 impl<'pins> Batch<'pins> {
     /// Begins a commit. The payloads in `released` may have lost their last claim.
-    pub(crate) fn new(rows: Changes, pins: &'pins Pins, usage: Usage, released: BTreeSet<ContentHash>) -> Self {
+    pub(crate) fn new(
+        rows: Changes,
+        (pins, hasher): (&'pins Pins, &'pins ItemHasher),
+        usage: Usage,
+        released: BTreeSet<ContentHash>,
+    ) -> Self {
         let known = usage.clone();
         Self {
             rows,
             pins,
+            hasher,
             known,
             buckets: UsageChanges::default(),
             history: None,
@@ -128,6 +139,11 @@ impl<'pins> Batch<'pins> {
     /// Stores a single value.
     pub(crate) fn note(&mut self, name: &str, value: &[u8]) {
         self.rows.insert(tables::META, name, value);
+    }
+
+    /// Adds (true) or removes (false) rows of the schedule.
+    pub(crate) fn reschedule(&mut self, rows: &[(Vec<u8>, bool)]) {
+        rows.iter().for_each(|(row, is_there)| self.rows.set(tables::SCHEDULE, row.as_slice(), (), *is_there));
     }
 
     /// Applies a change of the core.
@@ -178,7 +194,9 @@ impl<'pins> Batch<'pins> {
         let blob = tables::key_of(key).blob;
         indexes::update(&mut self.rows, blob, old, new, &mut self.outcome.usage);
         self.buckets.note(blob, old, new);
-        self.claim(key, old.unwrap_or(&Record::default()), new)
+        schedule::note(&mut self.rows, blob, old, new)?;
+        self.claim(key, old.unwrap_or(&Record::default()), new)?;
+        archive::key_of(new).map_or(Ok(()), |(of, _)| self.release(&tables::key_bytes(self.hasher.key(of)), archive::token(blob)))
     }
 
     /// Notes that a live version of a record names a payload that the record did not name before.
@@ -202,7 +220,7 @@ impl<'pins> Batch<'pins> {
             self.need(*hash, *size, key)?;
         }
         for version in old.versions().iter().filter(|version| !new.versions().contains(version)) {
-            let Some((hash, wait)) = hash_of(version).zip(self.wait(version, new)?) else { continue };
+            let Some((hash, wait)) = hash_of(version).zip(self.wait(key, version, new)?) else { continue };
             // Do this even if another live version names the same bytes: that version may later be covered by one whose
             // bytes are here. So what waited for these bytes waits for both.
             let mut owed = self.waiting(key, hash)?;
@@ -227,7 +245,12 @@ impl<'pins> Batch<'pins> {
     }
 
     /// The payload that must arrive before the bytes of a covered version can go. `None`: they can go now.
-    fn wait(&self, covered: &Version, new: &Record) -> Result<Option<ContentHash>, Error> {
+    fn wait(&self, key: &KeyBytes, covered: &Version, new: &Record) -> Result<Option<ContentHash>, Error> {
+        if let Some(archived) = archive::awaited(tables::key_of(key).blob, covered, new)
+            && !self.rows.record(self.hasher.key(archived))?.is_some_and(|record| archive::has_caught_up(&record, covered))
+        {
+            return Ok(Some(archive::token(archived)));
+        }
         let mut absent = None;
         for coverer in new.versions().iter().filter(|coverer| coverer.dominates(covered)) {
             match hash_of(coverer) {
@@ -743,63 +766,64 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::fixture::cases(4000))]
-        #[test]
-        fn indexes_claims_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
-            let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-            let put = |change: &dyn Fn(&redb::WriteTransaction)| {
-                let transaction = database.begin_write().unwrap();
-                change(&transaction);
-                transaction.commit().unwrap();
-            };
-            put(&|transaction| tables::make(transaction).unwrap());
-            let (recent, pins) = (Memtables::default(), Pins::default());
-            let (mut heard, mut usage, mut before) = (Heard::default(), Usage::default(), BTreeSet::new());
-            for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
-                let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
-                let mut batch = Batch::new(rows, &pins, usage, BTreeSet::new());
-                // Like the writer, remove damaged copies before anything else in a commit.
-                for step in commit {
-                    let Step::Damage(bytes) = *step else { continue };
-                    let hash = ContentHash::of(&[bytes]);
-                    if here(&batch.rows).contains(&hash) {
-                        batch.lose(hash, 1).unwrap();
-                        before.remove(&hash);
-                        // Versions with these bytes, and versions that they cover, need not stay readable.
-                        let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));
-                        let free = |at: u128, version: &Version| {
-                            lost.clone().any(|(other, lost)| *other == at && (lost == version || lost.dominates(version)))
-                        };
-                        heard.readable.retain(|(at, version)| !free(*at, version));
+            #![proptest_config(crate::fixture::cases(4000))]
+            #[test]
+            fn indexes_claims_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
+                let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
+                let put = |change: &dyn Fn(&redb::WriteTransaction)| {
+                    let transaction = database.begin_write().unwrap();
+                    change(&transaction);
+                    transaction.commit().unwrap();
+                };
+                put(&|transaction| tables::make(transaction).unwrap());
+                let (recent, pins) = (Memtables::default(), Pins::default());
+                let (mut heard, mut usage, mut before) = (Heard::default(), Usage::default(), BTreeSet::new());
+                for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
+                    let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
+                    let hasher = ItemHasher::new("test");
+    let mut batch = Batch::new(rows, (&pins, &hasher), usage, BTreeSet::new());
+                    // Like the writer, remove damaged copies before anything else in a commit.
+                    for step in commit {
+                        let Step::Damage(bytes) = *step else { continue };
+                        let hash = ContentHash::of(&[bytes]);
+                        if here(&batch.rows).contains(&hash) {
+                            batch.lose(hash, 1).unwrap();
+                            before.remove(&hash);
+                            // Versions with these bytes, and versions that they cover, need not stay readable.
+                            let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));
+                            let free = |at: u128, version: &Version| {
+                                lost.clone().any(|(other, lost)| *other == at && (lost == version || lost.dominates(version)))
+                            };
+                            heard.readable.retain(|(at, version)| !free(*at, version));
+                        }
                     }
-                }
-                for step in commit {
-                    match *step {
-                        Step::Hear { at, origin, bytes, apart } => hear(&mut heard, &mut batch, at, origin, bytes, apart),
-                        Step::Arrive(bytes) => batch.payload(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes]))).unwrap(),
-                        Step::Damage(_) | Step::Commit => (),
+                    for step in commit {
+                        match *step {
+                            Step::Hear { at, origin, bytes, apart } => hear(&mut heard, &mut batch, at, origin, bytes, apart),
+                            Step::Arrive(bytes) => batch.payload(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes]))).unwrap(),
+                            Step::Damage(_) | Step::Commit => (),
+                        }
+                        heard.note_readable(&here(&batch.rows));
+                        before.extend(here(&batch.rows));
                     }
-                    heard.note_readable(&here(&batch.rows));
-                    before.extend(here(&batch.rows));
-                }
-                let (outcome, _) = batch.finish().unwrap();
-                usage = outcome.usage;
-                pins.spare(&outcome.collected);
-                recent.show(number + 1);
-                // Now and then the tables take the rows in memory.
-                if number % 3 == 2 {
-                    let rows = recent.freeze(number + 1);
-                    put(&|transaction| rows.put_into(transaction).unwrap());
-                    if number % 2 == 0 {
-                        recent.drop_frozen();
+                    let (outcome, _) = batch.finish().unwrap();
+                    usage = outcome.usage;
+                    pins.spare(&outcome.collected);
+                    recent.show(number + 1);
+                    // Now and then the tables take the rows in memory.
+                    if number % 3 == 2 {
+                        let rows = recent.freeze(number + 1);
+                        put(&|transaction| rows.put_into(transaction).unwrap());
+                        if number % 2 == 0 {
+                            recent.drop_frozen();
+                        }
                     }
+                    let rows = recent.view(|| Ok(database.begin_read()?)).unwrap();
+                    check(&rows, &heard, &usage);
+                    let after = here(&rows);
+                    before.difference(&after).for_each(|gone| check_gone(*gone, &heard, &after));
+                    before = after;
                 }
-                let rows = recent.view(|| Ok(database.begin_read()?)).unwrap();
-                check(&rows, &heard, &usage);
-                let after = here(&rows);
-                before.difference(&after).for_each(|gone| check_gone(*gone, &heard, &after));
-                before = after;
             }
         }
-    }
 }

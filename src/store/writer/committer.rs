@@ -65,7 +65,7 @@ impl Committer {
     fn begin(&self, released: BTreeSet<ContentHash>) -> Result<Batch<'_>, Error> {
         let Shared { recent, database, pins, usage, .. } = &*self.shared;
         let rows = recent.change(self.journal.sequence(), || database.begin_read())?;
-        Ok(Batch::new(rows, pins, usage.lock().clone(), released))
+        Ok(Batch::new(rows, (pins, &self.shared.hasher), usage.lock().clone(), released))
     }
 
     /// Stops writing after an error. The last commit can still be read.
@@ -165,6 +165,7 @@ impl Committer {
                 Request::Persist(persist, ..) => changes.persist(persist)?,
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
+                Request::Schedule(rows, _) => changes.reschedule(rows),
                 Request::Scrub(state, _) => changes.note(tables::SCRUB, state),
                 Request::Payload(..) | Request::Reopen(_) | Request::Checkpoint(_) | Request::Evict(_) | Request::Wake => (),
             }

@@ -43,6 +43,8 @@ pub(crate) enum Request {
     Key([u8; 32], Reply),
     /// Stores the progress of the scrub.
     Scrub(Vec<u8>, Reply),
+    /// Adds (true) or removes (false) rows of the schedule.
+    Schedule(Vec<(Vec<u8>, bool)>, Reply),
     /// Notes what happened in the remote tier.
     RemoteTier(RemoteChange, Reply),
     /// Opens the store again.
@@ -70,6 +72,7 @@ impl Request {
             Self::Payload(row, _) => std::slice::from_ref(row),
             Self::Key(..)
             | Self::Scrub(..)
+            | Self::Schedule(..)
             | Self::RemoteTier(..)
             | Self::Reopen(_)
             | Self::Checkpoint(_)
@@ -83,6 +86,7 @@ impl Request {
             Self::Persist(.., reply)
             | Self::Key(_, reply)
             | Self::Scrub(_, reply)
+            | Self::Schedule(_, reply)
             | Self::RemoteTier(_, reply)
             | Self::Reopen(reply)
             | Self::Checkpoint(reply)

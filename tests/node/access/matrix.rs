@@ -92,6 +92,11 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
         AdminsAnd("write create write:app create:app admin:app read,write,delete:app/in/ read,write,delete:app/out/"),
     ),
     ("PATCH /-/buckets/{bucket}", "/-/buckets/app?public=true&prefix=www/", AdminsAnd("admin:app")),
+    (
+        "POST /-/buckets/{bucket}/restore",
+        "/-/buckets/app/restore?prefix=in/&at=2020-01-01T00:00:00Z",
+        AdminsAnd("admin:app read,write,delete:app/in/"),
+    ),
     ("DELETE /-/buckets/{bucket}", "/-/buckets/other", AdminsAnd("delete admin:other")),
     ("DELETE /-/buckets/{bucket}", "/-/buckets/app", AdminsAnd("delete delete:app admin:app")),
     // OpenAPI cannot describe this route.

@@ -58,6 +58,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/members/{id}/expel"),
     ("post", "/messages"),
     ("post", "/owners/{name}/expel"),
+    ("post", "/-/buckets/{bucket}/restore"),
     ("post", "/-/placement"),
     ("post", "/-/recover"),
     ("post", "/-/salvage/{id}"),

@@ -14,9 +14,10 @@ fn a_folder_shows_its_index_or_a_list_and_other_paths_the_page_for_404() {
     }
     assert_eq!(node.get("/site/").text(), "index.html");
     for (path, folder) in [("/site", "./site/"), ("/site/docs?zip", "./docs/?zip")] {
-        let answer = node.get(path);
+        let answer = node.get_with(path, &[("accept", "text/html")]);
         assert_eq!((answer.status, answer.header("location")), (302, folder));
     }
+    node.get("/site/docs").problem(404);
     let list = node.get("/site/docs/").text();
     assert!(list.contains(r#"<a href="./%3Cb%3E%22.txt">&lt;b&gt;&quot;.txt</a>"#) && list.contains(r#"href="./old/""#), "{list}");
     assert!(!node.get("/site/docs/?after=docs/a").text().contains(".txt"));

@@ -91,6 +91,8 @@ pub(crate) struct Checker {
     visible: Visible,
     /// A hostile guest may vote. The only promise left is that it invents no write.
     pub(crate) is_subverted: bool,
+    /// The coordinator makes versions that no client has sent, because a bucket has versioning.
+    pub(crate) has_derived_versions: bool,
     /// Some disk has been at its reserve.
     pub(crate) was_short: bool,
     /// The payloads that wild blobs have named. A node may keep them.

@@ -26,6 +26,7 @@ use gossip_cdn_protocol::model::calls::TransferId;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
 use gossip_cdn_protocol::model::layout::Layout;
+use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId};
 
@@ -246,6 +247,8 @@ impl Platter {
             self.retained.entry(key).or_default().extend(covered.cloned());
         }
         self.release(key);
+        let archived = archive::key_of(&record).and_then(|(of, _)| self.retained.keys().copied().find(|key| key.blob == of));
+        archived.into_iter().for_each(|key| self.release(key));
         for (hash, _) in named(&old).union(&named(&record)) {
             self.settle(*hash);
         }
@@ -262,7 +265,12 @@ impl Platter {
         let Some(mut retained) = self.retained.remove(&key) else { return };
         let before: Vec<ContentHash> = hashes(&retained);
         let record = self.record(key);
-        retained.retain(|covered| !record.versions().iter().any(|version| version.dominates(covered) && self.has_bytes_of(version)));
+        let is_archived =
+            |blob, covered: &Version| self.records().any(|(at, record)| at.blob == blob && archive::has_caught_up(record, covered));
+        retained.retain(|covered| {
+            archive::awaited(key.blob, covered, &record).is_some_and(|blob| !is_archived(blob, covered))
+                || !record.versions().iter().any(|version| version.dominates(covered) && self.has_bytes_of(version))
+        });
         if !retained.is_empty() {
             self.retained.insert(key, retained);
         }

@@ -31,7 +31,7 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 13] = [
+pub const TRAPS: [Trap; 17] = [
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
     Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
     Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
@@ -45,6 +45,10 @@ pub const TRAPS: [Trap; 13] = [
     Trap { plant: Plant::Core(Bug::TimelineUnranked), script: the_old_majority_outlives_a_recovery },
     Trap { plant: Plant::Core(Bug::TimelineUnfenced), script: the_old_majority_outlives_a_recovery },
     Trap { plant: Plant::Core(Bug::RecoveryMergesLostBatch), script: a_survivor_holds_a_batch_that_has_lost },
+    Trap { plant: Plant::Core(Bug::VersionNotArchived), script: World::swarm_versions },
+    Trap { plant: Plant::Core(Bug::ArchiveNotAwaited), script: World::swarm_versions },
+    Trap { plant: Plant::Core(Bug::LockIgnored), script: World::swarm_versions },
+    Trap { plant: Plant::Core(Bug::LatestClockTrusted), script: World::swarm_versions },
 ];
 
 impl Trap {

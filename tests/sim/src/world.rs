@@ -29,6 +29,7 @@ mod rot;
 mod strong;
 mod swarm;
 mod transfers;
+mod versions;
 
 pub use buckets::Found;
 pub use folders::Again;

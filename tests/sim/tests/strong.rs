@@ -293,3 +293,12 @@ fn four_laptops_that_fall_asleep_in_turn_leave_three_servers_their_majority() {
     world.start(laptops[0]);
     assert_lists(&mut world, laptops[0], [Some(1), None, None]);
 }
+
+#[test]
+fn no_acknowledged_or_locked_version_is_lost() {
+    for seed in 1..=40 {
+        let mut world = World::calm(seed, false);
+        world.swarm_versions();
+        assert_eq!(world.failure(), None, "seed {seed}");
+    }
+}

@@ -37,6 +37,8 @@ pub enum Right {
     Metrics,
     /// Change settings, and manage members and keys. Includes all other rights.
     Admin,
+    /// Remove versions for good, in a bucket with versioning, and end legal holds.
+    Destroy,
 }
 
 /// One or more rights, and the place where they apply.
@@ -55,7 +57,7 @@ pub struct KeyScope(Vec<Permission>);
 
 impl Right {
     /// Every right.
-    pub const ALL: [Self; 6] = [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin];
+    pub const ALL: [Self; 7] = [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin, Self::Destroy];
 
     /// The right's name in JSON and on the command line.
     pub fn name(self) -> &'static str {
@@ -66,6 +68,7 @@ impl Right {
             Self::Delete => "delete",
             Self::Metrics => "metrics",
             Self::Admin => "admin",
+            Self::Destroy => "destroy",
         }
     }
 
@@ -79,7 +82,7 @@ impl Permission {
         let wider = match right {
             Right::Create => Right::Write,
             Right::Metrics => Right::Read,
-            Right::Read | Right::Write | Right::Delete | Right::Admin => right,
+            Right::Read | Right::Write | Right::Delete | Right::Admin | Right::Destroy => right,
         };
         self.rights & (right.bit() | wider.bit() | Right::Admin.bit()) != 0
     }
@@ -147,7 +150,7 @@ impl FromStr for Permission {
             let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
             right
                 .map(|right| rights | right.bit())
-                .ok_or_else(|| NameError::new(name, "a right: read, write, create, delete, metrics or admin"))
+                .ok_or_else(|| NameError::new(name, "a right: read, write, create, delete, destroy, metrics or admin"))
         })?;
         let Some(place) = place else { return Ok(Self { rights, within: None }) };
         let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));

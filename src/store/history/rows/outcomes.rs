@@ -30,6 +30,10 @@ const BUCKET_NOT_EMPTY: u8 = 9;
 const NO_ROOM: u8 = 10;
 const STAMPS_EXHAUSTED: u8 = 11;
 const HISTORY_TOO_LONG: u8 = 12;
+const LOCKED: u8 = 13;
+const ARCHIVED: u8 = 14;
+const METADATA_TOO_LARGE: u8 = 15;
+const GUEST_COORDINATES: u8 = 16;
 
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
@@ -60,6 +64,10 @@ fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
         Rejection::NoRoom => bytes.push(NO_ROOM),
         Rejection::StampsExhausted => bytes.push(STAMPS_EXHAUSTED),
         Rejection::HistoryTooLong => bytes.push(HISTORY_TOO_LONG),
+        Rejection::Locked => bytes.push(LOCKED),
+        Rejection::Archived => bytes.push(ARCHIVED),
+        Rejection::MetadataTooLarge => bytes.push(METADATA_TOO_LARGE),
+        Rejection::GuestCoordinates => bytes.push(GUEST_COORDINATES),
     }
 }
 
@@ -94,6 +102,10 @@ fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
         NO_ROOM => Rejection::NoRoom,
         STAMPS_EXHAUSTED => Rejection::StampsExhausted,
         HISTORY_TOO_LONG => Rejection::HistoryTooLong,
+        LOCKED => Rejection::Locked,
+        ARCHIVED => Rejection::Archived,
+        METADATA_TOO_LARGE => Rejection::MetadataTooLarge,
+        GUEST_COORDINATES => Rejection::GuestCoordinates,
         _ => return Err(damaged("a log slot contains an outcome of an unknown type")),
     }))
 }

@@ -312,7 +312,9 @@ impl Checker {
     pub(super) fn check_requested(&mut self, host: usize, blob: BlobId, version: &Version) {
         let [first, last] = [uuid::Uuid::nil(), uuid::Uuid::max()].map(|name| RequestId { blob, name });
         let is_requested = self.orders.requests.range(first..=last).any(|(_, attempts)| attempts.request.content == version.content);
-        self.require(is_requested, || format!("n{host} has version {} of {blob}, which no client asked for", version.id()));
+        self.require(is_requested || self.has_derived_versions, || {
+            format!("n{host} has version {} of {blob}, which no client asked for", version.id())
+        });
     }
 
     /// Fails if a version would take a key out of its bucket without a delete.

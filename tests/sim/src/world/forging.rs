@@ -92,7 +92,7 @@ impl Forger {
         let seed = rng.random_range(0..150);
         let content = match Wish::put(None, seed, size_of(seed)).write.change {
             Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
-            Change::Put(_) | Change::Delete | Change::Restore(_) => Content::Tombstone,
+            Change::Put(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => Content::Tombstone,
         };
         let mut version = Version { stamp, origin, content, clock, more: Default::default() };
         self.credentials.sign_version(blob, &mut version);
@@ -245,6 +245,8 @@ impl World {
                     vec![RecordEntry { id: blob, versions: vec![version.clone()].into() }],
                 );
                 let request = WriteRequest {
+                    edit: None,
+                    expires: None,
                     id,
                     origin,
                     period,

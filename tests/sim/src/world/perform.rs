@@ -131,7 +131,7 @@ impl World {
         let live = before.winner().and_then(|winner| winner.content.payload()).map(|payload| payload.hash);
         let content = match &wish.write.change {
             Change::Put(payload) => Some(Content::Payload(payload.clone())),
-            Change::Delete => Some(Content::Tombstone),
+            Change::Delete | Change::Edit(_) => Some(Content::Tombstone),
             Change::Restore(version) => before.version(*version).map(|version| version.content.clone()),
         };
         // A node that judges a write alone must find its condition true, and its bucket eventual.
@@ -143,7 +143,7 @@ impl World {
             let blob = wish.write.blob.map_or_else(|| "a new blob".into(), transcript::blob);
             let what = match &wish.write.change {
                 Change::Put(payload) => format!("put {} ({} bytes)", transcript::hash(payload.hash), payload.size),
-                Change::Delete => "delete".into(),
+                Change::Delete | Change::Edit(_) => wish.write.change.to_string(),
                 Change::Restore(version) => format!("restore {}", self.transcript.version_id(*version)),
             };
             self.note(Some(number), format_args!("client c{} asks: {what} as {blob}, copies {}", call.0, wish.write.copies));

@@ -1,0 +1,67 @@
+//! `bucket set` and `restore --at`: keeps the versions of a bucket's objects, and puts a folder back to an earlier time.
+
+use awc::http::Method;
+use clap::Args;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use super::{KeyRef, name, show_or_change};
+use crate::Connection;
+use crate::client::with_query;
+use crate::error::CommandError;
+use crate::screen::Screen;
+
+/// Arguments of `bucket set`.
+#[derive(Debug, Args)]
+pub(super) struct SetArgs {
+    /// Bucket name
+    #[arg(value_parser = name)]
+    bucket: String,
+    /// Keep overwritten and deleted files for this long, such as 30d, or "forever". "off" keeps no further versions
+    #[arg(long, value_name = "DAYS")]
+    keep_versions: Option<String>,
+    /// Whether a key that may upload may also make its objects public, with the ACL public-read
+    #[arg(long, value_name = "true|false")]
+    public_uploads: Option<bool>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `restore --at`.
+#[derive(Debug, Args)]
+pub(super) struct RestoreArgs {
+    /// Bucket or folder to put back
+    #[arg(value_name = "BUCKET[/FOLDER]")]
+    folder: KeyRef,
+    /// The time to go back to: "2026-12-24 18:00" in local time, or with an offset such as 2026-12-24T17:00Z
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    at: Timestamp,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+fn time(text: &str) -> Result<Timestamp, jiff::Error> {
+    text.parse().or_else(|_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?))
+}
+
+pub(super) async fn set(
+    screen: &Screen,
+    SetArgs { bucket, keep_versions, public_uploads, connection }: SetArgs,
+) -> Result<(), CommandError> {
+    let settings = [("keep_versions", keep_versions), ("public_uploads", public_uploads.map(|allowed| allowed.to_string()))];
+    let bucket = show_or_change(screen, connection, &bucket, &settings).await?;
+    screen.line(&format!("keep-versions={} public-uploads={}", crate::screen::text_of(&bucket, "keep_versions"), bucket["public_uploads"]))
+}
+
+pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, connection }: RestoreArgs) -> Result<(), CommandError> {
+    let (client, path) = (connection.client().await?, format!("/-/buckets/{}/restore", folder.bucket));
+    let (mut after, mut counts) = (Some(String::new()), [("restored", 0), ("deleted", 0)]);
+    while after.is_some() {
+        let query = [("prefix", Some(folder.prefix())), ("at", Some(at.to_string())), ("after", after)];
+        let step = client.change(Method::POST, &with_query(&path, &query)).await?;
+        counts.iter_mut().for_each(|(name, count)| *count += step[*name].as_u64().unwrap_or(0));
+        after = step["next"].as_str().map(Into::into);
+    }
+    screen.line(&format!("back to {at}: restored {} files, and deleted {} that did not exist then", counts[0].1, counts[1].1))
+}

@@ -1,0 +1,136 @@
+//! Implements access control lists (ACLs) and the public access block.
+//!
+//! There is one owner, so an ACL says only whether everybody may read. Any other grant is refused.
+
+use gossip_cdn_protocol::model::object::edit::Action;
+use gossip_cdn_service::auth::{Denial, Resource, is_public};
+use gossip_cdn_service::buckets::documents::PublicAccessBlock;
+use gossip_cdn_service::buckets::{Bucket, BucketConfig};
+use gossip_cdn_service::objects::{ACL, PRIVATE, PUBLIC_READ};
+use s3s::{S3Response, dto};
+
+use crate::errors::{ApiError, api_error, missing};
+use crate::read::find;
+use crate::versions::version_id;
+use crate::{Answer, Call};
+
+const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
+
+impl Call {
+    /// Whether the request's canned ACL is public or private; `None` if it has none, or one that changes nothing.
+    pub(crate) fn wants_public(&self, config: &BucketConfig) -> Result<Option<bool>, ApiError> {
+        match self.wish("x-amz-acl") {
+            None | Some("" | "bucket-owner-full-control" | "bucket-owner-read") => Ok(None),
+            Some(PRIVATE) => Ok(Some(false)),
+            Some(PUBLIC_READ | "public-read-write" | "authenticated-read") if config.access_block().block_acls => {
+                Err(Denial::PublicAccessBlocked.into())
+            }
+            Some(PUBLIC_READ) => Ok(Some(true)),
+            Some("public-read-write" | "authenticated-read" | "aws-exec-read" | "log-delivery-write") => Err(unsupported()),
+            Some(other) => Err(api_error!(InvalidArgument, "{other:?} is not a canned ACL. Use private or public-read.")),
+        }
+    }
+
+    /// The same for a request that sets an ACL, which may also list its grants.
+    fn sets_public(&self, config: &BucketConfig, policy: Option<dto::AccessControlPolicy>) -> Result<Option<bool>, ApiError> {
+        let Some(grants) = policy.map(|policy| policy.grants.unwrap_or_default()) else { return self.wants_public(config) };
+        let is_to = |grant: &dto::Grant, permission, is_meant: &dyn Fn(&dto::Grantee) -> bool| {
+            grant.permission.as_ref().is_some_and(|given| given.as_str() == permission) && grant.grantee.as_ref().is_some_and(is_meant)
+        };
+        let (own, others): (Vec<_>, Vec<_>) = grants.iter().partition(|grant| is_to(grant, "FULL_CONTROL", &|to| to.id == self.owner().id));
+        let is_supported = !own.is_empty() && others.iter().all(|grant| is_to(grant, "READ", &|to| to.uri.as_deref() == Some(EVERYBODY)));
+        if is_supported { Ok(Some(!others.is_empty())) } else { Err(unsupported()) }
+    }
+
+    /// The entry that gives an object of that key the wanted ACL, if the client may ask for it.
+    pub(crate) fn acl_entry(&self, bucket: &Bucket, key: &str, is_public: Option<bool>) -> Result<Option<String>, ApiError> {
+        if is_public == Some(true) {
+            self.service.authorize_publishing(&self.principal(), bucket, key)?;
+        }
+        Ok(is_public.map(|is_public| if is_public { PUBLIC_READ } else { PRIVATE }.to_owned()))
+    }
+
+    fn grants(&self, is_public: bool) -> Option<Vec<dto::Grant>> {
+        let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
+            grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
+            permission: Some(dto::Permission::from_static(permission)),
+        };
+        let public = is_public.then(|| grant("Group", dto::Owner::default(), Some(EVERYBODY.to_owned()), "READ"));
+        Some(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
+    }
+}
+
+fn unsupported() -> ApiError {
+    api_error!(NotImplemented, "Only the ACLs private and public-read are supported. To give others more rights, issue keys.")
+}
+
+/// Applies the ACL of a bucket. As in S3, a public one allows listing.
+pub(super) fn apply(config: &mut BucketConfig, is_public: bool) {
+    config.set_public("", is_public);
+    config.is_listable = is_public;
+}
+
+pub(crate) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -> Answer<dto::GetBucketAclOutput> {
+    let grants = call.grants(call.bucket(&input.bucket).await?.config.has_public_prefix(""));
+    Ok(S3Response::new(dto::GetBucketAclOutput { grants, owner: Some(call.owner()) }))
+}
+
+pub(crate) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
+    let is_public = call.sets_public(&call.bucket(&input.bucket).await?.config, input.access_control_policy)?;
+    let is_public = is_public.ok_or_else(unsupported)?;
+    call.configure(&input.bucket, |config| apply(config, is_public)).await
+}
+
+pub(crate) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
+    let object = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?.payload.object.unwrap_or_default();
+    let grants = call.grants(is_public(&call.bucket(&input.bucket).await?.config, &object));
+    Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner: Some(call.owner()), request_charged: None }))
+}
+
+pub(crate) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
+    call.service.barriers.before_read(call.freshness(), Resource::Bucket(&input.bucket)).await?;
+    let bucket = call.bucket(&input.bucket).await?;
+    let value = call.acl_entry(&bucket, &input.key, call.sets_public(&bucket.config, input.access_control_policy)?)?;
+    let version = version_id(&input.key, input.version_id.as_deref())?;
+    let current =
+        call.service.buckets.object(&input.bucket, &input.key)?.and_then(|(_, payload)| payload.object).map(|object| object.version_id());
+    if current.is_none() && version.is_none() {
+        return Err(ApiError::no_key());
+    }
+    if version.is_some() && version != current && value.as_deref() == Some(PUBLIC_READ) {
+        return Err(api_error!(NotImplemented, "An earlier version cannot be public. Copy it to a key of its own."));
+    }
+    if value.is_none() {
+        // The bucket's owner has full control of every object anyway.
+        call.wish("x-amz-acl").ok_or_else(|| api_error!(InvalidRequest, "The request needs a canned ACL or a list of grants."))?;
+        return Ok(S3Response::new(Default::default()));
+    }
+    let action = Action::Annotate { version, name: ACL.to_owned(), value };
+    call.annotate(&bucket, &input.key, action).await
+}
+
+pub(crate) async fn get_public_access_block(call: &Call, input: dto::GetPublicAccessBlockInput) -> Answer<dto::GetPublicAccessBlockOutput> {
+    let block: Option<PublicAccessBlock> = call.bucket(&input.bucket).await?.config.document();
+    let block = block.ok_or_else(|| missing("NoSuchPublicAccessBlockConfiguration", "public access block"))?;
+    let configuration = dto::PublicAccessBlockConfiguration {
+        block_public_acls: Some(block.block_acls),
+        block_public_policy: Some(block.block_policy),
+        ignore_public_acls: Some(block.ignore_acls),
+        restrict_public_buckets: Some(block.ignore_policy),
+    };
+    Ok(S3Response::new(dto::GetPublicAccessBlockOutput { public_access_block_configuration: Some(configuration) }))
+}
+
+pub(crate) async fn put_public_access_block(call: &Call, input: dto::PutPublicAccessBlockInput) -> Answer<dto::PutPublicAccessBlockOutput> {
+    let wanted = input.public_access_block_configuration;
+    let flags = [wanted.block_public_acls, wanted.ignore_public_acls, wanted.block_public_policy, wanted.restrict_public_buckets];
+    let [block_acls, ignore_acls, block_policy, ignore_policy] = flags.map(Option::unwrap_or_default);
+    call.store(&input.bucket, Some(PublicAccessBlock { block_acls, ignore_acls, block_policy, ignore_policy })).await
+}
+
+pub(crate) async fn delete_public_access_block(
+    call: &Call,
+    input: dto::DeletePublicAccessBlockInput,
+) -> Answer<dto::DeletePublicAccessBlockOutput> {
+    call.store(&input.bucket, None::<PublicAccessBlock>).await
+}

@@ -1,0 +1,55 @@
+//! Answers requests for server-side encryption. A node encrypts nothing itself, so it accepts them only if the
+//! operator has declared that the disks are encrypted.
+
+use gossip_cdn_service::buckets::documents::Encryption;
+use s3s::{S3Response, dto};
+
+use crate::errors::{ApiError, api_error, missing};
+use crate::{Answer, Call};
+
+/// The header with which a client asks for encryption, and with which a response confirms it.
+pub(crate) const HEADER: &str = "x-amz-server-side-encryption";
+/// The only algorithm: encryption with keys that the server manages.
+pub(crate) const AES256: &str = "AES256";
+
+/// Checks that the node can meet the wish for that algorithm.
+pub(crate) fn check(call: &Call, algorithm: &str) -> Result<(), ApiError> {
+    if algorithm != AES256 {
+        Err(api_error!(NotImplemented, "The only supported server-side encryption is {AES256}; nothing was changed."))
+    } else if call.service.settings.encrypted_disks {
+        Ok(())
+    } else {
+        Err(api_error!(
+            NotImplemented,
+            "This node does not encrypt objects itself; nothing was changed. If the disks of all nodes are encrypted, start the nodes with \
+             --encrypted-disks. Otherwise turn off server-side encryption in the client."
+        ))
+    }
+}
+
+pub(crate) async fn get_bucket_encryption(call: &Call, input: dto::GetBucketEncryptionInput) -> Answer<dto::GetBucketEncryptionOutput> {
+    let wish = call.bucket(&input.bucket).await?.config.document::<Encryption>().filter(|_| call.service.settings.encrypted_disks);
+    wish.ok_or_else(|| missing("ServerSideEncryptionConfigurationNotFoundError", "default encryption"))?;
+    let default =
+        dto::ServerSideEncryptionByDefault { kms_master_key_id: None, sse_algorithm: dto::ServerSideEncryption::from_static(AES256) };
+    let rules = vec![dto::ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), bucket_key_enabled: None }];
+    Ok(S3Response::new(dto::GetBucketEncryptionOutput {
+        server_side_encryption_configuration: Some(dto::ServerSideEncryptionConfiguration { rules }),
+    }))
+}
+
+pub(crate) async fn put_bucket_encryption(call: &Call, input: dto::PutBucketEncryptionInput) -> Answer<dto::PutBucketEncryptionOutput> {
+    for rule in input.server_side_encryption_configuration.rules {
+        let default =
+            rule.apply_server_side_encryption_by_default.filter(|default| default.kms_master_key_id.as_deref().is_none_or(str::is_empty));
+        check(call, default.as_ref().map_or("", |default| default.sse_algorithm.as_str()))?;
+    }
+    call.store(&input.bucket, Some(Encryption {})).await
+}
+
+pub(crate) async fn delete_bucket_encryption(
+    call: &Call,
+    input: dto::DeleteBucketEncryptionInput,
+) -> Answer<dto::DeleteBucketEncryptionOutput> {
+    call.store(&input.bucket, None::<Encryption>).await
+}

@@ -1,0 +1,128 @@
+//! Converts between S3's lifecycle configuration and the rules of [`gossip_cdn_service::lifecycle`].
+
+use std::collections::BTreeSet;
+
+use gossip_cdn_protocol::model::object::lock::DAY;
+use gossip_cdn_service::lifecycle::{Lifecycle, Rule};
+use s3s::{S3Response, dto};
+
+use crate::errors::{ApiError, api_error, missing};
+use crate::tags::{tag_set, tags_in};
+use crate::{Answer, Call, timestamp, wall_time};
+
+/// Longest id of a rule, as in S3.
+const MAX_ID: usize = 255;
+
+pub(crate) async fn get_bucket_lifecycle_configuration(
+    call: &Call,
+    input: dto::GetBucketLifecycleConfigurationInput,
+) -> Answer<dto::GetBucketLifecycleConfigurationOutput> {
+    let rules = call.bucket(&input.bucket).await?.config.document();
+    let Lifecycle(rules) = rules.ok_or_else(|| missing("NoSuchLifecycleConfiguration", "lifecycle rules"))?;
+    let rules = Some(rules.into_iter().map(shown).collect());
+    Ok(S3Response::new(dto::GetBucketLifecycleConfigurationOutput { rules, ..Default::default() }))
+}
+
+pub(crate) async fn put_bucket_lifecycle_configuration(
+    call: &Call,
+    input: dto::PutBucketLifecycleConfigurationInput,
+) -> Answer<dto::PutBucketLifecycleConfigurationOutput> {
+    let rules = input.lifecycle_configuration.map(|configuration| configuration.rules).unwrap_or_default();
+    let rules: Vec<Rule> = (1..).zip(rules).map(|(number, rule)| parsed(number, rule)).collect::<Result<_, _>>()?;
+    if rules.is_empty() || BTreeSet::from_iter(rules.iter().map(|rule| &rule.id)).len() < rules.len() {
+        return Err(api_error!(InvalidArgument, "There must be at least one rule, and each must have another id."));
+    }
+    call.store(&input.bucket, Some(Lifecycle(rules))).await
+}
+
+pub(crate) async fn delete_bucket_lifecycle(
+    call: &Call,
+    input: dto::DeleteBucketLifecycleInput,
+) -> Answer<dto::DeleteBucketLifecycleOutput> {
+    call.store(&input.bucket, None::<Lifecycle>).await
+}
+
+fn at_least<T: TryFrom<i64>>(least: i64, number: Option<impl Into<i64>>) -> Result<Option<T>, ApiError> {
+    let bad = || api_error!(InvalidArgument, "A number of days or versions must be positive, and a size must not be negative.");
+    number.map(Into::into).map(|number| T::try_from(number).ok().filter(|_| number >= least).ok_or_else(bad)).transpose()
+}
+
+fn parsed(number: u32, rule: dto::LifecycleRule) -> Result<Rule, ApiError> {
+    let (filter, expiration) = (rule.filter.unwrap_or_default(), rule.expiration.unwrap_or_default());
+    let (and, noncurrent) = (filter.and.unwrap_or_default(), rule.noncurrent_version_expiration.unwrap_or_default());
+    let has_bare_prefix = rule.prefix.is_some();
+    let mut prefixes = [rule.prefix, filter.prefix, and.prefix].into_iter().flatten().filter(|prefix| !prefix.is_empty());
+    let parsed = Rule {
+        id: rule.id.filter(|id| !id.is_empty()).unwrap_or_else(|| format!("rule-{number}")),
+        is_disabled: rule.status.as_str() == "Disabled",
+        has_bare_prefix,
+        prefix: prefixes.next().unwrap_or_default(),
+        tags: tags_in(filter.tag.into_iter().chain(and.tags.into_iter().flatten()).collect(), usize::MAX)?.0,
+        larger_than: at_least(0, filter.object_size_greater_than.max(and.object_size_greater_than))?,
+        smaller_than: at_least(0, filter.object_size_less_than.into_iter().chain(and.object_size_less_than).min())?,
+        days: at_least(1, expiration.days)?,
+        date: expiration.date.as_ref().map(wall_time).transpose()?,
+        removes_markers: expiration.expired_object_delete_marker,
+        noncurrent_days: at_least(1, noncurrent.noncurrent_days)?,
+        noncurrent_kept: at_least(1, noncurrent.newer_noncurrent_versions)?,
+        upload_days: at_least(1, rule.abort_incomplete_multipart_upload.and_then(|abort| abort.days_after_initiation))?,
+    };
+    let has_action = parsed.days.or(parsed.noncurrent_days).or(parsed.upload_days).is_some()
+        || parsed.date.is_some()
+        || parsed.removes_markers.is_some();
+    if !["Enabled", "Disabled"].contains(&rule.status.as_str())
+        || prefixes.next().is_some()
+        || parsed.days.is_some() && parsed.date.is_some()
+    {
+        Err(api_error!(MalformedXML, "A rule has the status Enabled or Disabled, at most one prefix, and either Days or a Date."))
+    } else if parsed.id.len() > MAX_ID || parsed.date.is_some_and(|date| !date.0.is_multiple_of(DAY)) {
+        Err(api_error!(InvalidArgument, "The id of a rule has at most {MAX_ID} bytes, and its date is a midnight in UTC."))
+    } else if rule.transitions.is_some_and(|all| !all.is_empty()) || rule.noncurrent_version_transitions.is_some_and(|all| !all.is_empty())
+    {
+        Err(api_error!(InvalidStorageClass, "There is only one storage class, so a rule cannot have transitions."))
+    } else if !has_action || parsed.noncurrent_kept.is_some() && parsed.noncurrent_days.is_none() {
+        Err(api_error!(InvalidRequest, "A rule needs an action, and NewerNoncurrentVersions needs NoncurrentDays."))
+    } else if parsed.upload_days.is_some() && (!parsed.tags.is_empty() || parsed.larger_than.or(parsed.smaller_than).is_some()) {
+        Err(api_error!(InvalidRequest, "A rule that aborts multipart uploads can filter only by prefix."))
+    } else {
+        Ok(parsed)
+    }
+}
+
+fn shown(rule: Rule) -> dto::LifecycleRule {
+    let number = |number: Option<u32>| number.map(u32::cast_signed);
+    let (object_size_greater_than, object_size_less_than) =
+        (rule.larger_than.map(u64::cast_signed), rule.smaller_than.map(u64::cast_signed));
+    let (mut tags, sizes) = (tag_set(rule.tags), rule.larger_than.iter().chain(&rule.smaller_than).count());
+    let (others, prefix) = (tags.len() + sizes, Some(rule.prefix.clone()));
+    let filter = if others + usize::from(!rule.prefix.is_empty()) > 1 {
+        let and =
+            dto::LifecycleRuleAndOperator { object_size_greater_than, object_size_less_than, prefix: prefix.clone(), tags: Some(tags) };
+        dto::LifecycleRuleFilter { and: Some(and), ..Default::default() }
+    } else {
+        let prefix = prefix.clone().filter(|_| others == 0);
+        dto::LifecycleRuleFilter { object_size_greater_than, object_size_less_than, prefix, tag: tags.pop(), ..Default::default() }
+    };
+    let expiration = dto::LifecycleExpiration {
+        date: rule.date.and_then(timestamp),
+        days: number(rule.days),
+        expired_object_delete_marker: rule.removes_markers,
+    };
+    let is_bare = rule.has_bare_prefix && others == 0;
+    dto::LifecycleRule {
+        id: Some(rule.id),
+        status: dto::ExpirationStatus::from_static(if rule.is_disabled { "Disabled" } else { "Enabled" }),
+        prefix: prefix.filter(|_| is_bare),
+        filter: (!is_bare).then_some(filter),
+        expiration: Some(expiration).filter(|expiration| *expiration != dto::LifecycleExpiration::default()),
+        noncurrent_version_expiration: rule.noncurrent_days.map(|_| dto::NoncurrentVersionExpiration {
+            noncurrent_days: number(rule.noncurrent_days),
+            newer_noncurrent_versions: number(rule.noncurrent_kept),
+        }),
+        abort_incomplete_multipart_upload: rule
+            .upload_days
+            .map(|_| dto::AbortIncompleteMultipartUpload { days_after_initiation: number(rule.upload_days) }),
+        noncurrent_version_transitions: None,
+        transitions: None,
+    }
+}

@@ -1,0 +1,202 @@
+//! Implements versioning and object lock: their settings, retentions, legal holds, and the headers about a version.
+
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
+use gossip_cdn_protocol::model::object::edit::Action;
+use gossip_cdn_protocol::model::object::lock::{LEGAL_HOLD, LockMode, LockSettings, RETENTION, Retention};
+use gossip_cdn_protocol::{Stamp, WallTime};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::buckets::{Bucket, BucketConfig};
+use gossip_cdn_service::lifecycle::{Lifecycle, Standing};
+use gossip_cdn_service::objects::tags_of;
+use http1::StatusCode;
+use percent_encoding::{CONTROLS, utf8_percent_encode};
+use s3s::{S3Response, dto};
+
+use super::buckets::encryption;
+use super::conditions::Preconditions;
+use super::errors::{ApiError, api_error, custom, missing};
+use super::read::find;
+use super::{Answer, Call, seconds, wall_time};
+
+/// The longest default retention, in years, as in S3.
+const MAX_YEARS: u16 = 100;
+/// The last time that an HTTP date can express: the end of the year 9999.
+const LAST_DATE: WallTime = WallTime(253_402_300_799_000);
+
+/// Parses the version id of a request, and checks that its key can name an object. The empty key holds the settings,
+/// and a key with a zero byte could name an archived version.
+pub(super) fn version_id(key: &str, version: Option<&str>) -> Result<Option<ObjectVersionId>, ApiError> {
+    if key.is_empty() || key.contains('\0') {
+        return Err(api_error!(InvalidArgument, "The object key cannot be empty, or contain a zero byte."));
+    }
+    version.filter(|id| !id.is_empty()).map(|id| id.parse().map_err(|_| ApiError::no_version())).transpose()
+}
+
+impl Call {
+    /// Whether the client asks to override retentions in governance mode.
+    pub(super) fn bypasses_governance(&self) -> bool {
+        self.wish("x-amz-bypass-governance-retention").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// Changes an entry of a version's system metadata.
+    pub(super) async fn annotate<T: Default>(&self, bucket: &Bucket, key: &str, action: Action) -> Answer<T> {
+        let options = Preconditions::default().options(self);
+        self.service.edit(&self.principal(), (bucket, key), (action, self.bypasses_governance()), &options).await?;
+        Ok(S3Response::new(T::default()))
+    }
+
+    /// Adds the headers about an object of that size that the request has written or read: its id, when it expires,
+    /// and its encryption.
+    pub(super) fn tell_version(&self, config: &BucketConfig, (object, size): (&Object, u64), written: Stamp, id: Option<ObjectVersionId>) {
+        id.inspect(|id| self.tell("x-amz-version-id", id));
+        if let Some(rules) = config.document::<Lifecycle>().filter(|_| !object.is_archived())
+            && let Some((due, rule)) = rules.expiry((&object.key, size, &tags_of(object)), Standing::Current(written.wall()))
+        {
+            let (date, id) = (httpdate::fmt_http_date(seconds(due.min(LAST_DATE))), utf8_percent_encode(&rule.id, CONTROLS));
+            self.tell("x-amz-expiration", format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""));
+        }
+        if self.service.settings.encrypted_disks {
+            self.tell(encryption::HEADER, encryption::AES256);
+        }
+    }
+
+    /// The same for an object that it has written.
+    pub(super) fn tell_written(&self, object: &Object, size: u64, written: Stamp) -> Result<(), ApiError> {
+        let config = self.service.buckets.bucket(&object.bucket)?.map(|bucket| bucket.config).unwrap_or_default();
+        self.tell_version(&config, (object, size), written, config.keeps_versions().then_some(ObjectVersionId::Stamp(written)));
+        Ok(())
+    }
+
+    /// Adds the headers about the locks and the tags of an object.
+    pub(super) fn tell_annotations(&self, object: &Object) {
+        if let Some(Retention { mode, until }) = object.retention() {
+            self.tell("x-amz-object-lock-mode", mode.name());
+            self.tell("x-amz-object-lock-retain-until-date", rfc3339(until));
+        }
+        object.system_metadata.get(LEGAL_HOLD).inspect(|status| self.tell("x-amz-object-lock-legal-hold", status));
+        Some(tags_of(object).0.len()).filter(|count| *count > 0).inspect(|count| self.tell("x-amz-tagging-count", count));
+    }
+
+    /// The bucket of that name, if it allows locks.
+    pub(super) async fn locking_bucket(&self, name: &str) -> Result<Bucket, ApiError> {
+        self.service.barriers.before_read(self.freshness(), Resource::Bucket(name)).await?;
+        let bucket = Some(self.bucket(name).await?).filter(|bucket| bucket.config.document::<LockSettings>().is_some());
+        bucket.ok_or_else(|| api_error!(InvalidRequest, "This bucket has no object lock configuration. Enable object lock first."))
+    }
+
+    /// The entry for a retention with that mode and end; `None` if it has neither.
+    pub(super) fn retention_entry(&self, mode: Option<&str>, until: Option<&dto::Timestamp>) -> Result<Option<String>, ApiError> {
+        match (mode.map(LockMode::named), until.map(wall_time).transpose()?) {
+            (None, None) => Ok(None),
+            (Some(Some(_)), Some(until)) if until <= self.now() => Err(api_error!(InvalidArgument, "A retention must end in the future.")),
+            (Some(Some(mode)), Some(until)) => Ok(Some(Retention { mode, until }.to_string())),
+            _ => Err(api_error!(MalformedXML, "A retention needs the mode GOVERNANCE or COMPLIANCE, and a date.")),
+        }
+    }
+}
+
+/// The entry for a legal hold with that status.
+pub(super) fn hold_entry(status: &str) -> Result<String, ApiError> {
+    if ["ON", "OFF"].contains(&status) {
+        Ok(status.to_owned())
+    } else {
+        Err(api_error!(MalformedXML, "The status of a legal hold is ON or OFF."))
+    }
+}
+
+pub(super) async fn get_bucket_versioning(call: &Call, input: dto::GetBucketVersioningInput) -> Answer<dto::GetBucketVersioningOutput> {
+    let status = call.bucket(&input.bucket).await?.config.versioning.map(|state| dto::BucketVersioningStatus::from_static(state.name()));
+    Ok(S3Response::new(dto::GetBucketVersioningOutput { status, mfa_delete: None }))
+}
+
+pub(super) async fn put_bucket_versioning(call: &Call, input: dto::PutBucketVersioningInput) -> Answer<dto::PutBucketVersioningOutput> {
+    let dto::VersioningConfiguration { mfa_delete, status, .. } = input.versioning_configuration;
+    if mfa_delete.is_some_and(|wish| wish.as_str() == "Enabled") {
+        return Err(api_error!(NotImplemented, "MFA delete is not supported. Issue keys without the destroy right, or use object lock."));
+    }
+    let state = status.and_then(|status| Versioning::named(status.as_str()));
+    let state = state.ok_or_else(|| api_error!(MalformedXML, "The status of versioning is Enabled or Suspended."))?;
+    call.configure(&input.bucket, |config| config.versioning = Some(state)).await
+}
+
+pub(super) async fn get_object_lock_configuration(
+    call: &Call,
+    input: dto::GetObjectLockConfigurationInput,
+) -> Answer<dto::GetObjectLockConfigurationOutput> {
+    let settings = call.bucket(&input.bucket).await?.config.document();
+    let LockSettings { mode, days, years } =
+        settings.ok_or_else(|| missing("ObjectLockConfigurationNotFoundError", "object lock configuration"))?;
+    let default = mode.map(|mode| dto::DefaultRetention {
+        mode: Some(mode.name().to_owned().into()),
+        days: days.map(Into::into),
+        years: years.map(Into::into),
+    });
+    let configuration = dto::ObjectLockConfiguration {
+        object_lock_enabled: Some(dto::ObjectLockEnabled::from_static("Enabled")),
+        rule: default.map(|default| dto::ObjectLockRule { default_retention: Some(default) }),
+    };
+    Ok(S3Response::new(dto::GetObjectLockConfigurationOutput { object_lock_configuration: Some(configuration) }))
+}
+
+pub(super) async fn put_object_lock_configuration(
+    call: &Call,
+    input: dto::PutObjectLockConfigurationInput,
+) -> Answer<dto::PutObjectLockConfigurationOutput> {
+    let malformed =
+        || api_error!(MalformedXML, "Object lock can only be Enabled. A default retention has a mode, and either days or years.");
+    let wanted = input
+        .object_lock_configuration
+        .filter(|wanted| wanted.object_lock_enabled.as_ref().is_some_and(|state| state.as_str() == "Enabled"));
+    let mut settings = LockSettings::default();
+    if let Some(dto::DefaultRetention { mode, days, years }) = wanted.ok_or_else(malformed)?.rule.and_then(|rule| rule.default_retention) {
+        let period = |number: Option<i32>, most| {
+            let bad =
+                || custom("InvalidRetentionPeriod", StatusCode::BAD_REQUEST, format!("A retention lasts from a day to {MAX_YEARS} years."));
+            number.map(|number| u16::try_from(number).ok().filter(|number| (1..=most).contains(number)).ok_or_else(bad)).transpose()
+        };
+        let mode =
+            mode.and_then(|mode| LockMode::named(mode.as_str())).filter(|_| days.is_some() != years.is_some()).ok_or_else(malformed)?;
+        settings = LockSettings { mode: Some(mode), days: period(days, 365 * MAX_YEARS)?, years: period(years, MAX_YEARS)? };
+    }
+    call.store(&input.bucket, Some(settings)).await
+}
+
+fn no_lock() -> ApiError {
+    custom("NoSuchObjectLockConfiguration", StatusCode::NOT_FOUND, "This version has no such lock.".to_owned())
+}
+
+pub(super) async fn get_object_retention(call: &Call, input: dto::GetObjectRetentionInput) -> Answer<dto::GetObjectRetentionOutput> {
+    call.locking_bucket(&input.bucket).await?;
+    let object = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?.payload.object.unwrap_or_default();
+    let Retention { mode, until } = object.retention().ok_or_else(no_lock)?;
+    let retain_until_date = dto::Timestamp::parse(dto::TimestampFormat::DateTime, &rfc3339(until)).ok();
+    let retention = Some(dto::ObjectLockRetention { mode: Some(mode.name().to_owned().into()), retain_until_date });
+    Ok(S3Response::new(dto::GetObjectRetentionOutput { retention }))
+}
+
+pub(super) async fn put_object_retention(call: &Call, input: dto::PutObjectRetentionInput) -> Answer<dto::PutObjectRetentionOutput> {
+    let (bucket, wanted) = (call.locking_bucket(&input.bucket).await?, input.retention.unwrap_or_default());
+    let value = call.retention_entry(wanted.mode.as_ref().map(dto::ObjectLockRetentionMode::as_str), wanted.retain_until_date.as_ref())?;
+    let version = version_id(&input.key, input.version_id.as_deref())?;
+    call.annotate(&bucket, &input.key, Action::Annotate { version, name: RETENTION.to_owned(), value }).await
+}
+
+pub(super) async fn get_object_legal_hold(call: &Call, input: dto::GetObjectLegalHoldInput) -> Answer<dto::GetObjectLegalHoldOutput> {
+    call.locking_bucket(&input.bucket).await?;
+    let object = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?.payload.object.unwrap_or_default();
+    let status = Some(object.system_metadata.get(LEGAL_HOLD).ok_or_else(no_lock)?.clone().into());
+    Ok(S3Response::new(dto::GetObjectLegalHoldOutput { legal_hold: Some(dto::ObjectLockLegalHold { status }) }))
+}
+
+pub(super) async fn put_object_legal_hold(call: &Call, input: dto::PutObjectLegalHoldInput) -> Answer<dto::PutObjectLegalHoldOutput> {
+    let bucket = call.locking_bucket(&input.bucket).await?;
+    let status = hold_entry(input.legal_hold.and_then(|hold| hold.status).as_ref().map_or("", dto::ObjectLockLegalHoldStatus::as_str))?;
+    if status == "OFF" {
+        call.may(Right::Destroy, Resource::Object(call.service.buckets.owner, &input.bucket, &input.key))?;
+    }
+    let version = version_id(&input.key, input.version_id.as_deref())?;
+    call.annotate(&bucket, &input.key, Action::Annotate { version, name: LEGAL_HOLD.to_owned(), value: Some(status) }).await
+}

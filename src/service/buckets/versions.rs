@@ -1,0 +1,193 @@
+//! Finds, lists and edits the versions of objects, and puts a folder back to an earlier time (proposal 0048).
+//!
+//! The coordinator makes the versions and enforces the locks. This module checks the rights, and gets the time that a
+//! majority agrees on.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_protocol::io::{Barrier, Write, Written};
+use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::edit::{Action, Edit};
+use gossip_cdn_protocol::model::object::lock::{Clearance, LockSettings};
+use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, WallTime};
+use gossip_cdn_store::{KeyQuery, ListedObject, RECORD_OVERHEAD, VersionPage};
+
+use super::{Bucket, Buckets, RequiredBucket};
+use crate::auth::{Principal, Resource};
+use crate::barriers::Freshness;
+use crate::blobs::WriteOptions;
+use crate::objects::{ACL, PUBLIC_READ};
+use crate::read::Found;
+use crate::{Error, Service};
+
+/// How many versions one step of a revert looks at, and how many keys it changes at once.
+const REVERT_PAGE: usize = 4000;
+const REVERTS_AT_ONCE: usize = 1000;
+
+/// What one step of [`Service::revert`] has done.
+#[derive(Debug, Default)]
+pub struct Reverted {
+    /// The keys that have their earlier content again.
+    pub restored: u64,
+    /// The keys that did not exist at that time, and are deleted now.
+    pub deleted: u64,
+    /// The key after which the next step begins; `None` at the end.
+    pub next: Option<String>,
+}
+
+impl Buckets {
+    /// The version or delete marker of a key with that id, and the GUID of its record.
+    pub fn version(&self, bucket: &str, key: &str, id: ObjectVersionId) -> Result<Option<(BlobId, Version)>, StoreError> {
+        // A version moves from the first record to the second, so this order never misses it.
+        for blob in [self.id(bucket, key), BlobId::of_archived(self.owner, bucket, key, id)] {
+            let record = self.store.blob(blob)?.unwrap_or_default();
+            if let Some(version) = record.winner().filter(|winner| winner.object().is_some_and(|object| object.version_id() == id)) {
+                return Ok(Some((blob, version.clone())));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The id of the delete marker that hides a key which has no current version.
+    pub fn latest_marker(&self, bucket: &str, key: &str) -> Result<Option<ObjectVersionId>, StoreError> {
+        Ok(self.store.archived_objects(self.owner, bucket, Some(key), 1)?.pop().filter(|latest| latest.is_marker).map(|marker| marker.id))
+    }
+
+    /// A page of a bucket's versions, as fresh as the request needs. It begins after the version `after` of the key
+    /// `query.after`, or else after that key.
+    pub async fn versions(
+        &self,
+        freshness: &Freshness,
+        bucket: &str,
+        query: KeyQuery<'_>,
+        after: Option<ObjectVersionId>,
+    ) -> Result<VersionPage, Error> {
+        let read = || {
+            let before = match after {
+                Some(ObjectVersionId::Stamp(stamp)) => Some(stamp),
+                // If it is gone, repeating some versions is better than skipping any.
+                Some(null) => Some(self.version(bucket, query.after, null)?.map_or(Stamp::END, |(_, version)| version.written())),
+                None => None,
+            };
+            self.store.versions(self.owner, bucket, query, before)
+        };
+        self.blobs.barriers.list(freshness, Some(Resource::Listing(self.owner, bucket, query.prefix)), read).await
+    }
+
+    /// All versions and delete markers of a key, the newest first.
+    pub(crate) fn versions_of(&self, bucket: &str, key: &str) -> Result<Vec<ListedObject>, StoreError> {
+        let mut versions = self.store.objects(self.owner, bucket, KeyQuery { prefix: key, limit: 1, ..KeyQuery::default() })?.objects;
+        versions.retain(|current| current.key == key);
+        versions.extend(self.store.archived_objects(self.owner, bucket, Some(key), usize::MAX)?);
+        versions.dedup_by_key(|version| version.stamp);
+        Ok(versions)
+    }
+
+    /// Submits an edit, without checking any right.
+    pub(crate) async fn submit(&self, author: &Principal, edit: Edit, options: &WriteOptions) -> Result<Written, Error> {
+        let (blob, bucket) = (self.id(&edit.bucket, &edit.key), edit.bucket.clone());
+        let write = Write { bucket: Some(bucket.clone()), ..options.write(Some(blob), Change::Edit(Box::new(edit))) };
+        if self.blobs.barriers.is_strong(Resource::Bucket(&bucket))? {
+            return self.write(author, &bucket, &RequiredBucket::Existing, &write, None).await;
+        }
+        let winner = self.store.blob(blob)?.and_then(|record| record.winner().map(Version::id)).ok_or(Error::UnknownBlob)?;
+        let written = self.blobs.rewrite(author.clone(), (blob, winner), write).await?;
+        self.blobs.make_visible(blob).await;
+        Ok(written)
+    }
+}
+
+impl Service {
+    /// Finds the version or delete marker of a key with that id, to read it.
+    pub fn find_version(&self, bucket: &str, key: &str, id: ObjectVersionId) -> Result<Found, Error> {
+        loop {
+            let (blob, version) = self.buckets.version(bucket, key, id)?.ok_or(Error::UnknownVersion)?;
+            match self.find(blob, Some(version.id())) {
+                // Its record has changed in between.
+                Err(Error::UnknownVersion) => {}
+                found => return found,
+            }
+        }
+    }
+
+    /// The earliest time on the clocks of a majority of the voters. The store is up to date afterwards.
+    pub async fn agreed_time(&self) -> Result<WallTime, Error> {
+        let told = self.driver.barrier(Barrier::Clock).await?;
+        Ok(if self.driver.needs_no_barrier() { (self.wall)() } else { WallTime(told) })
+    }
+
+    /// Edits the versions of a key. The caller has checked the right to delete or to replace it. Destroying a version
+    /// also needs the destroy right, and `bypasses_governance` the admin right.
+    pub async fn edit(
+        &self,
+        author: &Principal,
+        (bucket, key): (&Bucket, &str),
+        (action, bypasses_governance): (Action, bool),
+        options: &WriteOptions,
+    ) -> Result<Written, Error> {
+        if matches!(action, Action::Destroy(_)) {
+            self.authorize(author, Right::Destroy, Resource::Object(self.buckets.owner, &bucket.name, key))?;
+        } else {
+            self.blobs.quotas.charge(author, RECORD_OVERHEAD).await?;
+        }
+        let mut clearance = Clearance::default();
+        if matches!(action, Action::Destroy(_) | Action::Annotate { .. }) && bucket.config.document::<LockSettings>().is_some() {
+            let bypasses_governance = bypasses_governance && self.allows(author, Right::Admin, Resource::Bucket(&bucket.name));
+            clearance = Clearance { now: self.agreed_time().await?, bypasses_governance };
+        }
+        self.buckets.submit(author, Edit { bucket: bucket.name.clone(), key: key.to_owned(), action, clearance }, options).await
+    }
+
+    /// Gives the next keys under `prefix`, after the key `after`, the content that they had at the time `at`. It only
+    /// adds versions and delete markers, so it can be undone in the same way. No bytes are copied.
+    pub async fn revert(&self, author: &Principal, bucket: &str, (prefix, after): (&str, &str), at: WallTime) -> Result<Reverted, Error> {
+        for right in [Right::Read, Right::Write, Right::Delete] {
+            self.authorize_private(author, right, Resource::Listing(self.buckets.owner, bucket, prefix))?;
+        }
+        let freshness = Freshness::latest();
+        let page = self.buckets.versions(&freshness, bucket, KeyQuery { prefix, delimiter: "", after, limit: REVERT_PAGE }, None).await?;
+        let bucket = self.buckets.find(&freshness, bucket).await?;
+        if !bucket.config.keeps_versions() {
+            let why = "This bucket does not keep versions. `gossip-cdn bucket set BUCKET --keep-versions 30d` keeps them from now on.";
+            return Err(Error::Conflict("no-versions", why.to_owned()));
+        }
+        let keys = page.versions.iter().filter(|(_, is_latest)| *is_latest).map(|(version, _)| version.key.as_str());
+        let reverts = stream::iter(keys).map(|key| self.revert_key(author, (&bucket, key), at)).buffer_unordered(REVERTS_AT_ONCE);
+        let actions: Vec<Option<Action>> = reverts.try_collect().await?;
+        let deleted = actions.iter().flatten().filter(|action| **action == Action::Mark).count() as u64;
+        Ok(Reverted { restored: actions.iter().flatten().count() as u64 - deleted, deleted, next: page.next.map(|(key, _)| key) })
+    }
+
+    /// Returns what it has done; `None` if the key is as it was.
+    async fn revert_key(&self, author: &Principal, (bucket, key): (&Bucket, &str), at: WallTime) -> Result<Option<Action>, Error> {
+        let versions = self.buckets.versions_of(&bucket.name, key)?;
+        let then = versions.iter().find(|version| version.stamp.wall() <= at).filter(|version| !version.is_marker);
+        let action = match (then, versions.first().filter(|version| !version.is_marker)) {
+            (None, None) => return Ok(None),
+            (None, Some(_)) => Action::Mark,
+            (Some(then), Some(now)) if then.hash == now.hash && self.content(bucket, then)? == self.content(bucket, now)? => {
+                return Ok(None);
+            }
+            (Some(then), _) => {
+                let object = self.content(bucket, then)?.and_then(|payload| payload.object);
+                if object.is_some_and(|object| object.system_metadata.get(ACL).is_some_and(|acl| acl == PUBLIC_READ)) {
+                    self.authorize_publishing(author, bucket, key)?;
+                }
+                Action::Revert(then.id)
+            }
+        };
+        self.edit(author, (bucket, key), (action.clone(), false), &WriteOptions::default()).await.map(|_| Some(action))
+    }
+
+    /// What a revert to that version would give its key.
+    fn content(&self, bucket: &Bucket, listed: &ListedObject) -> Result<Option<Payload>, Error> {
+        let version = self.buckets.version(&bucket.name, &listed.key, listed.id)?;
+        Ok(version.and_then(|(_, version)| Some(version.content.payload()?.as_new_version())))
+    }
+}
+
+/// The options of a write that must find the record with that stamp.
+pub(crate) fn if_unchanged(stamp: Stamp) -> WriteOptions {
+    WriteOptions { condition: Condition(vec![Precondition::Unchanged(stamp)]), ..WriteOptions::default() }
+}

@@ -1,0 +1,161 @@
+//! Lifecycle rules: when the versions and the unfinished uploads of a bucket expire. `expiry` applies them.
+//!
+//! As in S3, a period ends at the first midnight (UTC) after its full days, and the earliest of several rules applies.
+
+pub(crate) mod expiry;
+
+use std::collections::BTreeMap;
+
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::object::lock::DAY;
+use serde::{Deserialize, Serialize};
+
+use crate::buckets::documents::Tags;
+
+/// The id of the rule that `bucket set --keep-versions` maintains.
+const KEEP_VERSIONS: &str = "keep-versions";
+
+/// The lifecycle rules of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lifecycle(pub Vec<Rule>);
+
+/// One rule. It covers the versions that meet all of its filters.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rule {
+    /// Its name, unique in its bucket.
+    pub id: String,
+    /// Whether it is switched off.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_disabled: bool,
+    /// Whether the client wrote the prefix outside a filter, and expects it back there.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_bare_prefix: bool,
+    /// The beginning of the keys.
+    #[serde(skip_serializing_if = "is_default")]
+    pub prefix: String,
+    /// The tags that a version must have.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tags: BTreeMap<String, String>,
+    /// A version must have more bytes than this,
+    #[serde(skip_serializing_if = "is_default")]
+    pub larger_than: Option<u64>,
+    /// and fewer than this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub smaller_than: Option<u64>,
+    /// A current version is deleted so many days after its upload,
+    #[serde(skip_serializing_if = "is_default")]
+    pub days: Option<u32>,
+    /// or from this date on.
+    #[serde(skip_serializing_if = "is_default")]
+    pub date: Option<WallTime>,
+    /// Whether a delete marker is removed as soon as it is all that is left of its key.
+    #[serde(skip_serializing_if = "is_default")]
+    pub removes_markers: Option<bool>,
+    /// A version is destroyed so many days after it was replaced,
+    #[serde(skip_serializing_if = "is_default")]
+    pub noncurrent_days: Option<u32>,
+    /// unless it is among so many of the newest replaced ones.
+    #[serde(skip_serializing_if = "is_default")]
+    pub noncurrent_kept: Option<u32>,
+    /// A multipart upload is aborted so many days after it began.
+    #[serde(skip_serializing_if = "is_default")]
+    pub upload_days: Option<u32>,
+}
+
+/// The place of a version among those of its key.
+#[derive(Debug, Clone, Copy)]
+pub enum Standing {
+    /// The current version, which was uploaded then.
+    Current(WallTime),
+    /// A delete marker from that time, which is all that is left of its key.
+    LastMarker(WallTime),
+    /// A version that was replaced at that time. So many other replaced ones are newer.
+    Noncurrent(WallTime, usize),
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn after(start: WallTime, days: u32) -> WallTime {
+    WallTime((start.0 + u64::from(days) * DAY).next_multiple_of(DAY))
+}
+
+impl Lifecycle {
+    /// When a version of that key, size and tags expires, and by which rule.
+    pub fn expiry(&self, (key, size, tags): (&str, u64, &Tags), standing: Standing) -> Option<(WallTime, &Rule)> {
+        let covers = |rule: &&Rule| {
+            rule.tags.iter().all(|(name, value)| tags.0.get(name) == Some(value))
+                && rule.larger_than.is_none_or(|least| size > least)
+                && rule.smaller_than.is_none_or(|most| size < most)
+        };
+        self.rules_for(key).filter(covers).filter_map(|rule| Some((rule.expiry(standing)?, rule))).min_by_key(|(due, _)| *due)
+    }
+
+    /// When a multipart upload for that key is aborted.
+    pub(crate) fn upload_expiry(&self, key: &str, begun: WallTime) -> Option<WallTime> {
+        self.rules_for(key).filter_map(|rule| rule.upload_days).min().map(|days| after(begun, days))
+    }
+
+    fn rules_for(&self, key: &str) -> impl Iterator<Item = &Rule> {
+        self.0.iter().filter(move |rule| !rule.is_disabled && key.starts_with(&rule.prefix))
+    }
+
+    /// For how many days all replaced versions are kept, if [`Self::keep_versions`] has set that.
+    pub fn kept_days(&self) -> Option<u32> {
+        self.0.iter().find(|rule| rule.id == KEEP_VERSIONS && !rule.is_disabled)?.noncurrent_days
+    }
+
+    /// Sets the rule that destroys all replaced versions after so many days, or removes it.
+    pub fn keep_versions(&mut self, days: Option<u32>) {
+        self.0.retain(|rule| rule.id != KEEP_VERSIONS);
+        self.0.extend(days.map(|_| Rule {
+            id: KEEP_VERSIONS.to_owned(),
+            noncurrent_days: days,
+            removes_markers: Some(true),
+            ..Rule::default()
+        }));
+    }
+}
+
+impl Rule {
+    fn expiry(&self, standing: Standing) -> Option<WallTime> {
+        match standing {
+            Standing::LastMarker(_) if self.removes_markers == Some(true) => Some(WallTime(0)),
+            Standing::Current(written) | Standing::LastMarker(written) => self.date.or(self.days.map(|days| after(written, days))),
+            Standing::Noncurrent(replaced, newer) => {
+                self.noncurrent_days.filter(|_| newer >= self.noncurrent_kept.unwrap_or(0) as usize).map(|days| after(replaced, days))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_earliest_rule_that_covers_a_version_decides_at_midnight() {
+        let rule = |prefix: &str, days| Rule { prefix: prefix.into(), days: Some(days), ..Rule::default() };
+        let tagged = Tags([("kind".to_owned(), "scratch".to_owned())].into());
+        let rules = Lifecycle(vec![
+            rule("logs/", 30),
+            Rule { larger_than: Some(100), ..rule("logs/", 7) },
+            Rule { tags: tagged.0.clone(), ..rule("", 2) },
+            Rule { is_disabled: true, ..rule("", 1) },
+            Rule { noncurrent_days: Some(3), noncurrent_kept: Some(2), ..Rule::default() },
+        ]);
+        let (noon, none) = (WallTime(DAY / 2), Tags::default());
+        for (version, standing, day) in [
+            (("logs/a", 100, &none), Standing::Current(noon), Some(31)),
+            (("logs/a", 101, &none), Standing::Current(noon), Some(8)),
+            (("other", 0, &tagged), Standing::Current(noon), Some(3)),
+            (("other", 0, &none), Standing::Current(noon), None),
+            (("other", 0, &none), Standing::Noncurrent(noon, 1), None),
+            (("other", 0, &none), Standing::Noncurrent(noon, 2), Some(4)),
+        ] {
+            assert_eq!(rules.expiry(version, standing).map(|(due, _)| due.0), day.map(|day| day * DAY), "{version:?} {standing:?}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The schedule of expiry: an index of what to examine, by the time at which it may be due.
+//!
+//! ```text
+//! key    due time (8), stamp of the change or zero (8), the subject as JSON
+//! ```
+//!
+//! 1. A commit that changes a key in a bucket with lifecycle rules schedules that key at once. So does a change of the
+//!    rules for the whole bucket. A blob with a time of expiry is scheduled for that time.
+//! 2. The store knows no rule. Whoever examines a subject schedules it again, for the time that the rules give.
+//! 3. A row is only a hint. It may outlive its reason, and is then dropped when it is examined.
+
+use gossip_cdn_protocol::model::object::LIFECYCLE;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::{BlobId, Record, Stamp, StoreError, Version, WallTime};
+use redb::Error;
+use serde::{Deserialize, Serialize};
+
+use super::{HAS_LIFECYCLE, flags_of, index_key};
+use crate::view::Changes;
+use crate::writer::queue::Request;
+use crate::{Store, reading, tables};
+
+/// What may expire.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Subject {
+    /// A blob outside buckets.
+    Blob(BlobId),
+    /// The versions of a key, by owner, bucket and key.
+    Key(OwnerId, String, String),
+    /// The keys of a bucket that its rules cover and that come after this one, by owner, bucket and key.
+    KeysAfter(OwnerId, String, String),
+}
+
+/// A row of the schedule.
+#[derive(Debug, Clone)]
+pub struct Appointment {
+    /// What to examine; `None` if the row is damaged.
+    pub subject: Option<Subject>,
+    row: Vec<u8>,
+}
+
+impl Store {
+    /// At most `limit` appointments that are due at `now`, the earliest first. Reads no other row.
+    pub fn appointments(&self, now: WallTime, limit: usize) -> Result<Vec<Appointment>, StoreError> {
+        let end = now.0.saturating_add(1).to_be_bytes();
+        let appointment =
+            |row: &[u8]| Appointment { subject: row.get(16..).and_then(|json| tables::from_json(json).ok()), row: row.to_vec() };
+        reading(|| {
+            self.shared.view()?.range(tables::SCHEDULE, ..&end[..])?.take(limit).map(|row| Ok(appointment(row?.0.value()))).collect()
+        })
+    }
+
+    /// Removes appointments and makes new ones, in one commit.
+    pub async fn reschedule(&self, done: Vec<Appointment>, next: Vec<(WallTime, Subject)>) -> Result<(), StoreError> {
+        let added =
+            reading(|| next.iter().map(|(due, subject)| Ok((row(*due, Stamp(0), subject)?, true))).collect::<Result<Vec<_>, Error>>())?;
+        let rows = done.into_iter().map(|appointment| (appointment.row, false)).chain(added).collect();
+        self.shared.queue.ask(|reply| Request::Schedule(rows, reply)).await
+    }
+}
+
+fn row(due: WallTime, change: Stamp, subject: &Subject) -> Result<Vec<u8>, Error> {
+    tables::to_json(&[due.0.to_be_bytes(), change.0.to_be_bytes()].concat(), subject)
+}
+
+/// Schedules what may expire because the record of a blob has changed from `old` to `new`. The row has the stamp of
+/// the change, so that the end of an examination that began earlier does not remove it.
+pub(crate) fn note(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new: &Record) -> Result<(), Error> {
+    let (Some(winner), before) = (new.winner(), old.and_then(Record::winner).and_then(Version::object)) else { return Ok(()) };
+    let (due, subject) = match (winner.expires(), winner.object().or(before).zip(blob.owner())) {
+        (Some(due), _) => (due, Subject::Blob(blob)),
+        (None, Some((object, owner))) if object.key.is_empty() => {
+            let rules = object.system_metadata.get(LIFECYCLE);
+            if rules.is_none() || rules == before.and_then(|before| before.system_metadata.get(LIFECYCLE)) {
+                return Ok(());
+            }
+            (WallTime(0), Subject::KeysAfter(owner, object.bucket.clone(), String::new()))
+        }
+        (None, Some((object, owner))) => {
+            let settings =
+                rows.get(tables::OBJECTS, &index_key(owner, &object.bucket, ""))?.map(|row| flags_of(row.value())).transpose()?;
+            if settings.is_none_or(|flags| flags & HAS_LIFECYCLE == 0) {
+                return Ok(());
+            }
+            (WallTime(0), Subject::Key(owner, object.bucket.clone(), object.key.clone()))
+        }
+        (None, None) => return Ok(()),
+    };
+    rows.insert(tables::SCHEDULE, row(due, winner.stamp, &subject)?.as_slice(), ());
+    Ok(())
+}

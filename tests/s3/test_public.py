@@ -1,0 +1,122 @@
+"""What clients without a key get: ACLs, policies, CORS rules and POST forms. Also the wishes that an upload brings."""
+
+import io
+import json
+import zipfile
+
+from nodes import Node, WithBucket, client, send, signed
+
+
+class Readers(WithBucket):
+    def status(self, path):
+        return send("GET", f"{self.b.url}/{self.bucket}{path}").status
+
+    def test_an_object_has_one_tag_and_a_folder_is_no_object(self):
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        tag = self.a.s3.put_object(Bucket=self.bucket, Key="key/a", Body=b"1")["ETag"]
+        self.assertIn(tag.strip('"').encode(), send("GET", f"{self.a.url}/{self.bucket}?list-type=2").data)
+        for url, headers in (self.url + "/a", {}), (self.a.url + "/key/a", {"Host": f"{self.bucket}.localhost"}):
+            self.assertEqual(send("GET", url, None, headers).headers["ETag"], tag)
+            statuses = [send("GET", url, None, headers | {"If-Match": sent}).status for sent in (tag, "W/" + tag)]
+            self.assertEqual(statuses, [200, 412])
+        self.assertEqual([send("GET", self.url, None, {"Accept": kind}).status for kind in ("*/*", "text/html")], [404, 302])
+
+    def test_an_acl_of_an_object_overrides_its_bucket(self):
+        for key, acl in ("public", "public-read"), ("private", "private"):
+            self.a.s3.put_object(Bucket=self.bucket, Key=key, Body=b"1", ACL=acl)
+        self.assertEqual([self.status("/public"), self.status("/private")], [200, 401])
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        self.a.s3.put_object_acl(Bucket=self.bucket, Key="private", ACL="bucket-owner-full-control")
+        self.assertEqual([self.status("/private"), self.status("/private?x-id=GetObject")], [401, 403])
+        self.assertEqual(zipfile.ZipFile(io.BytesIO(send("GET", f"{self.a.url}/{self.bucket}/?zip").data)).namelist(), ["public"])
+        self.a.s3.put_public_access_block(Bucket=self.bucket, PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+        self.assertEqual(self.status("/public"), 401)
+
+    def test_a_public_upload_needs_the_admin_right_or_the_owners_consent(self):
+        uploader = client(self.a.url, *self.a.issue(f"write:{self.bucket}"))
+        self.refused("AccessDenied", uploader.put_object, **self.at, ACL="public-read")
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?public_uploads=true")
+        uploader.put_object(**self.at, ACL="public-read")
+        self.assertEqual(self.status("/key"), 200)
+
+    def test_a_policy_opens_prefixes_and_any_other_is_refused(self):
+        allow = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{self.bucket}/img/*"}
+        put = lambda statement: self.a.s3.put_bucket_policy(Bucket=self.bucket, Policy=json.dumps({"Statement": [statement]}))
+        others = {"Effect": "Deny"}, {"Action": "s3:*"}, {"Principal": {"AWS": "someone"}}, {"Resource": "arn:aws:s3:::other/*"}, {"Condition": {"Bool": {}}}
+        for other in others:
+            self.refused("MalformedPolicy", put, statement=allow | other)
+        put(allow)
+        for key in "img/a", "b":
+            self.a.s3.put_object(Bucket=self.bucket, Key=key)
+        self.assertEqual([self.status(path) for path in ("/img/a", "/b", "?list-type=2&prefix=img/")], [200, 401, 403])
+
+    def test_cors_rules_replace_the_defaults(self):
+        rule = {"AllowedOrigins": ["https://*.example.org"], "AllowedMethods": ["GET", "PUT"], "AllowedHeaders": ["content-*"]}
+        self.a.s3.put_bucket_cors(Bucket=self.bucket, CORSConfiguration={"CORSRules": [rule]})
+        self.a.s3.put_object(**self.at, ACL="public-read")
+        for origin, status in ("https://app.example.org", 200), ("https://example.com", 403):
+            asking = {"Origin": origin, "Access-Control-Request-Method": "PUT", "Access-Control-Request-Headers": "Content-Type"}
+            self.assertEqual(send("OPTIONS", self.url, None, asking).status, status)
+            allowed = send("GET", self.url, None, {"Origin": origin}).headers["Access-Control-Allow-Origin"]
+            self.assertEqual(allowed, origin if status == 200 else None)
+
+
+class Forms(WithBucket):
+    def post(self, form, body, **fields):
+        parts = [f'name="{name}"\r\n\r\n{value}'.encode() for name, value in (form["fields"] | fields).items()]
+        parts.append(b'name="file"; filename="a.txt"\r\n\r\n' + body)
+        whole = b"".join(b"--end\r\nContent-Disposition: form-data; " + part + b"\r\n" for part in parts) + b"--end--\r\n"
+        return send("POST", form["url"], whole, {"Content-Type": "multipart/form-data; boundary=end", "Origin": "https://example.org"}).status
+
+    def test_a_form_is_stored_only_within_its_policy(self):
+        for version in "s3v4", "s3":
+            signer = client(self.a.url, signature_version=version)
+            form = signer.generate_presigned_post(self.bucket, "in/${filename}", Conditions=[["content-length-range", 2, 20 << 20]])
+            forged = {"x-amz-signature" if version == "s3v4" else "signature": "0" * 64}
+            refused = [self.post(form, b"12", key="out"), self.post(form, b"12", acl="public-read"), self.post(form, b"12", **forged)]
+            self.assertEqual((refused, self.post(form, b"1"), self.post(form, bytes(1 + (20 << 20)))), ([403] * 3, 400, 400))
+            self.assertEqual((self.keys(), self.post(form, bytes(20 << 20)), len(self.read("in/a.txt"))), ([], 204, 20 << 20))
+            self.a.s3.delete_object(Bucket=self.bucket, Key="in/a.txt")
+
+    def test_the_query_of_a_form_asks_for_nothing(self):
+        form = self.a.s3.generate_presigned_post(self.bucket, "key")
+        query = "?X-Amz-Signature=0&X-Amz-Expires=5&X-Amz-SignedHeaders=host&x-amz-acl=public-read"
+        self.assertEqual((self.post(form | {"url": form["url"] + query}, b"1"), self.keys()), (400, []))
+
+    def test_a_form_needs_a_live_signature_by_a_key_that_may_upload(self):
+        reader = client(self.a.url, *self.a.issue("read")).generate_presigned_post(self.bucket, "key")
+        expired = self.a.s3.generate_presigned_post(self.bucket, "key", ExpiresIn=-1)
+        unsigned = {"url": expired["url"], "fields": {"key": "key"}}
+        self.assertEqual([self.post(form, b"1") for form in (reader, expired, unsigned)], [403] * 3)
+
+
+class Wishes(WithBucket):
+    def test_tags_change_neither_the_content_nor_its_date_in_either_mode(self):
+        for mode in "strong", "eventual":
+            self.a.ask("PATCH", f"/-/buckets/{self.bucket}?consistency={mode}")
+            self.a.s3.put_object(**self.at, Body=b"1", Tagging="a=1")
+            before = self.a.ask("GET", f"/-/buckets/{self.bucket}")["objects"]
+            self.b.s3.put_object_tagging(**self.at, Tagging={"TagSet": [{"Key": "b", "Value": "2"}]})
+            self.assertEqual(self.c.s3.get_object_tagging(**self.at)["TagSet"], [{"Key": "b", "Value": "2"}])
+            self.assertEqual((self.a.ask("GET", f"/-/buckets/{self.bucket}")["objects"], self.read()), (before, b"1"))
+
+    def test_a_wish_that_is_not_met_is_refused(self):
+        self.refused("InvalidStorageClass", self.a.s3.put_object, **self.at, StorageClass="GLACIER")
+        self.refused("InvalidArgument", self.a.s3.put_object, **self.at, ACL="unheard-of")
+        self.refused("InvalidRequest", self.a.s3.put_object, **self.at, ObjectLockLegalHoldStatus="ON")
+        for wish in {"WebsiteRedirectLocation": "/"}, {"GrantRead": "id=1"}, {"ServerSideEncryption": "AES256"}:
+            self.refused("NotImplemented", self.a.s3.put_object, **self.at, **wish)
+        self.assertEqual(self.keys(), [])
+
+    def test_encryption_is_confirmed_if_the_disks_are_declared_encrypted(self):
+        s3 = Node("--encrypted-disks").s3
+        s3.create_bucket(Bucket=self.bucket)
+        self.assertEqual(s3.put_object(**self.at, ServerSideEncryption="AES256")["ServerSideEncryption"], "AES256")
+        self.refused("NotImplemented", s3.put_object, **self.at, ServerSideEncryption="aws:kms")
+
+    def test_errors_have_the_elements_that_clients_read(self):
+        self.a.s3.put_object(**self.at)
+        answer = send("GET", self.url, None, signed("GET", self.url, {"Range": "bytes=0-9"}))
+        self.assertEqual((answer.status, answer.headers["Content-Range"]), (416, "bytes */0"))
+        self.assertIn(b"<ActualObjectSize>0</ActualObjectSize>", answer.data)
+        self.assertIn(b"<Message>", send("GET", self.url, None, signed("GET", self.url, secret="wrong")).data)

@@ -1,0 +1,152 @@
+"""Versioning, object lock, lifecycle rules and `restore --at`, as clients see them."""
+
+import os
+import subprocess
+import time
+from datetime import datetime, timedelta, timezone
+
+from nodes import Node, WithBucket, client, eventually, send
+
+
+def tomorrow():
+    return datetime.now(timezone.utc) + timedelta(days=1)
+
+
+def command(node, *arguments):
+    environment = os.environ | {"GOSSIP_CDN_KEY": ":".join(node.admin_key()), "GOSSIP_CDN_NODE": node.url}
+    return subprocess.run([Node.binary, *arguments], env=environment, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+class WithVersions(WithBucket):
+    def setUp(self):
+        super().setUp()
+        self.a.s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+
+    def put(self, body, key="key", **more):
+        return self.a.s3.put_object(Bucket=self.bucket, Key=key, Body=body, **more).get("VersionId")
+
+    def versions(self, **more):
+        pages = self.c.s3.get_paginator("list_object_versions").paginate(Bucket=self.bucket, **more)
+        return [(found["Key"], found["VersionId"], found["IsLatest"]) for page in pages for kind in ("Versions", "DeleteMarkers") for found in page.get(kind, [])]
+
+
+class Versions(WithVersions):
+    def test_removing_the_latest_version_or_marker_brings_back_the_one_before(self):
+        one, two = self.put(b"one"), self.put(b"two")
+        marker = self.b.s3.delete_object(**self.at)["VersionId"]
+        self.assertEqual((self.keys(), self.read(VersionId=one)), ([], b"one"))
+        self.refused("MethodNotAllowed", self.read, VersionId=marker)
+        self.refused("BucketNotEmpty", self.a.s3.delete_bucket, Bucket=self.bucket)
+        for removed, current, body in [(marker, two, b"two"), (two, one, b"one")]:
+            self.c.s3.delete_object(**self.at, VersionId=removed)
+            self.assertEqual((self.read(), self.versions()[0]), (body, ("key", current, True)))
+        self.c.s3.delete_object(**self.at, VersionId=one)
+        self.a.s3.delete_bucket(Bucket=self.bucket)
+
+    def test_pages_of_any_size_list_each_version_once(self):
+        ids = [(key, self.put(b"", key)) for key in ["a", "a", "a/b", "b", "b", "b"]]
+        self.a.s3.delete_object(Bucket=self.bucket, Key="b", VersionId=ids.pop()[1])
+        wanted = [(*ids[1], True), (*ids[0], False), (*ids[2], True), (*ids[4], True), (*ids[3], False)]
+        for size in 1, 2, 1000:
+            self.assertEqual(self.versions(PaginationConfig={"PageSize": size}), wanted)
+
+    def test_a_suspended_bucket_replaces_only_the_null_version(self):
+        kept = self.put(b"kept")
+        self.a.s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Suspended"})
+        self.assertEqual([self.put(b"first"), self.put(b"second")], [None, None])
+        self.assertEqual(self.versions(), [("key", "null", True), ("key", kept, False)])
+
+    def test_the_native_api_keeps_versions_too(self):
+        first = self.put(b"first")
+        self.b.ask("DELETE", "/blobs/" + self.b.ask("PUT", f"/{self.bucket}/key", "second")["id"])
+        self.assertEqual((self.keys(), len(self.versions()), self.read(VersionId=first)), ([], 3, b"first"))
+
+    def test_a_key_destroys_versions_only_with_that_right(self):
+        version = self.put(b"precious")
+        usual = client(self.b.url, *self.b.issue(f"read,write,delete:{self.bucket}"))
+        self.refused("AccessDenied", usual.delete_object, **self.at, VersionId=version)
+        self.refused("AccessDenied", usual.put_bucket_versioning, Bucket=self.bucket, VersioningConfiguration={"Status": "Suspended"})
+        client(self.b.url, *self.b.issue(f"delete,destroy:{self.bucket}")).delete_object(**self.at, VersionId=version)
+        self.assertEqual(self.versions(), [])
+
+    def test_earlier_versions_are_never_public(self):
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        old, _ = self.put(b"secret"), self.put(b"public")
+        self.assertEqual(send("GET", self.url).data, b"public")
+        self.assertEqual(send("GET", f"{self.url}?versionId={old}").status, 403)
+        self.assertEqual(send("GET", f"{self.url}%00{old}").status, 400)
+        stranger = client(self.a.url, *self.a.issue("read:another"))
+        self.refused("AccessDenied", stranger.get_object, **self.at, VersionId=old)
+        self.refused("AccessDenied", stranger.list_object_versions, Bucket=self.bucket)
+
+    def test_restore_puts_a_folder_back_and_can_be_repeated(self):
+        self.assertIn("keep-versions=30d", command(self.a, "bucket", "set", self.bucket, "--keep-versions", "30d"))
+        for key in "in/changed", "in/deleted", "in/same", "out":
+            self.put(key.encode(), key)
+        time.sleep(0.05)
+        then = datetime.now().isoformat(" ")
+        time.sleep(0.05)
+        for key in "in/changed", "in/new", "out":
+            self.put(b"later", key)
+        self.a.s3.delete_object(Bucket=self.bucket, Key="in/deleted")
+        self.assertIn("restored 2 files, and deleted 1", command(self.c, "restore", f"{self.bucket}/in", "--at", then))
+        self.assertEqual([self.read(key) for key in self.keys()], [b"in/changed", b"in/deleted", b"in/same", b"later"])
+        self.assertIn("restored 0 files, and deleted 0", command(self.c, "restore", f"{self.bucket}/in", "--at", then))
+
+    def test_a_restore_makes_an_object_public_only_for_a_key_that_may(self):
+        self.put(b"public", ACL="public-read")
+        time.sleep(0.05)
+        then = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+        time.sleep(0.05)
+        self.put(b"private")
+        key = {"Authorization": "Bearer " + ":".join(self.a.issue("read,write,delete"))}
+        self.assertEqual(send("POST", f"{self.a.url}/-/buckets/{self.bucket}/restore?at={then}", None, key).status, 403)
+
+
+class Locks(WithVersions):
+    def setUp(self):
+        super().setUp()
+        self.a.s3.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+
+    def test_nobody_ends_a_retention_in_compliance_mode(self):
+        version = self.put(b"kept", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=tomorrow())
+        for _ in "current", "replaced":
+            at = self.at | {"VersionId": version, "BypassGovernanceRetention": True}
+            self.refused("AccessDenied", self.b.s3.delete_object, **at)
+            self.refused("AccessDenied", self.b.s3.put_object_retention, **at, Retention={})
+            self.put(b"newer")
+        self.refused("InvalidBucketState", self.a.s3.put_bucket_versioning, Bucket=self.bucket, VersioningConfiguration={"Status": "Suspended"})
+        self.assertEqual(self.read(VersionId=version), b"kept")
+
+    def test_only_an_admin_who_asks_overrides_the_default_governance(self):
+        rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
+        self.a.s3.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+        at = self.at | {"VersionId": self.put(b"kept")}
+        self.refused("AccessDenied", self.b.s3.delete_object, **at)
+        self.refused("AccessDenied", client(self.b.url, *self.b.issue("delete,destroy")).delete_object, **at, BypassGovernanceRetention=True)
+        self.b.s3.delete_object(**at, BypassGovernanceRetention=True)
+
+    def test_a_copy_has_neither_the_lock_nor_the_id_of_its_source(self):
+        held = self.put(b"held", ObjectLockLegalHoldStatus="ON")
+        copy = self.a.s3.copy_object(Bucket=self.bucket, Key="copy", CopySource=self.at)["VersionId"]
+        self.a.s3.delete_object(Bucket=self.bucket, Key="copy", VersionId=copy)
+        self.refused("AccessDenied", self.a.s3.delete_object, **self.at, VersionId=held)
+
+
+class Expiry(WithBucket):
+    def test_a_rule_deletes_what_it_covers_both_before_and_after_it_was_set(self):
+        put = lambda key, **more: self.a.s3.put_object(Bucket=self.bucket, Key=key, Body=b"12345", **more)
+        put("tmp/before"), put("tagged", Tagging="kind=scratch"), put("kept")
+        past = {"Status": "Enabled", "Expiration": {"Date": datetime(2020, 1, 1, tzinfo=timezone.utc)}}
+        filters = [{"Prefix": "tmp/"}, {"Tag": {"Key": "kind", "Value": "scratch"}}, {"ObjectSizeGreaterThan": 5}]
+        rules = [past | {"ID": str(number), "Filter": one} for number, one in enumerate(filters)]
+        self.b.s3.put_bucket_lifecycle_configuration(Bucket=self.bucket, LifecycleConfiguration={"Rules": rules})
+        self.assertEqual(self.c.s3.get_bucket_lifecycle_configuration(Bucket=self.bucket)["Rules"], rules)
+        eventually(lambda: self.keys() == ["kept"])
+        self.assertIn('rule-id="0"', put("tmp/after")["Expiration"])
+        eventually(lambda: self.keys() == ["kept"])
+
+    def test_a_blob_expires_at_every_node(self):
+        brief, lasting = (self.a.ask("POST", f"/blobs?public&visible&expires={time}", "bytes")["id"] for time in ("1s", "7d"))
+        eventually(lambda: self.c.ask("GET", f"/blobs/{brief}/versions")["versions"][0]["deleted"])
+        self.assertEqual(send("GET", f"{self.c.url}/blobs/{lasting}").status, 200)

@@ -1,0 +1,187 @@
+//! Simulates the clients of a bucket with versioning and locks, while nodes crash, are cut off or fall behind. The
+//! clock of one node is a year ahead.
+//!
+//! The coordinator derives versions that no client has sent, so the model of registers does not apply. These rules are
+//! checked instead, from the answers that clients get:
+//!
+//! 1. **No acknowledged version is lost.** In the end every node has it, with its bytes, unless a client has asked to
+//!    destroy it. No disk drops those bytes meanwhile.
+//! 2. **No locked version is destroyed**, whoever asks.
+//! 3. The current version of a key is the newest one, unless that is a delete marker.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gossip_cdn_protocol::io::{Barrier, Write};
+use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::model::condition::Change;
+use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, VERSIONING, Versioning};
+use gossip_cdn_protocol::model::object::edit::{Action, Edit};
+use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, RETENTION, Retention};
+use gossip_cdn_protocol::wire::Kind;
+use gossip_cdn_protocol::{Command, ContentHash, Payload, Reply, WallTime};
+use rand::RngExt;
+use rand::seq::IteratorRandom;
+
+use super::{Event, SECOND, World};
+use crate::client::{KEYS, STRONG, Wish};
+
+/// How many requests the clients send.
+const REQUESTS: u32 = 150;
+const HOSTS: usize = 3;
+
+/// A version or a delete marker whose client was answered.
+#[derive(Debug)]
+struct Acknowledged {
+    key: usize,
+    id: ObjectVersionId,
+    hash: Option<ContentHash>,
+    is_locked: bool,
+    /// Whether a client has asked to destroy it, and no lock forbids that.
+    is_doomed: bool,
+    /// The hosts that have had its bytes.
+    holders: BTreeSet<usize>,
+}
+
+#[derive(Default)]
+struct Clients {
+    /// The unanswered requests that add a version, each with its key, its bytes and whether it is locked.
+    waiting: Vec<(ClientCall, usize, Option<ContentHash>, bool)>,
+    versions: Vec<Acknowledged>,
+}
+
+fn with_entry(mut wish: Wish, name: &str, value: String) -> Wish {
+    if let Change::Put(Payload { object: Some(object), .. }) = &mut wish.write.change {
+        Arc::make_mut(object).system_metadata.insert(name.to_owned(), value);
+    }
+    wish
+}
+
+fn edit(key: usize, action: Action, clearance: Clearance) -> Wish {
+    let edit = Edit { bucket: STRONG[0].name.to_owned(), key: KEYS[key].to_owned(), action, clearance };
+    Wish { write: Write { change: Change::Edit(Box::new(edit)), ..STRONG[0].delete(key).write }, bytes: None }
+}
+
+impl World {
+    /// Runs a seed from its beginning to its end.
+    pub fn swarm_versions(&mut self) {
+        (self.checker.is_subverted, self.checker.has_derived_versions) = (true, true);
+        self.founds(0);
+        self.acquainted(HOSTS);
+        self.run_for(Duration::from_secs(5));
+        self.write_and_wait(0, with_entry(STRONG[0].make(), VERSIONING, Versioning::Enabled.name().to_owned()));
+        self.write_and_wait(0, STRONG[0].put(0, 0));
+        let by_guid = self.write_and_wait(0, Wish::delete(STRONG[0].settings));
+        self.checker.require(matches!(by_guid, Some(Err(_))), || "the settings of a bucket with versions were deleted".into());
+        let ahead = self.rng.random_range(0..HOSTS);
+        let until = WallTime(self.hosts[ahead].now(self.now).wall.0 + DAY);
+        self.hosts[ahead].skew += (365 * DAY).cast_signed();
+        let mut clients = Clients::default();
+        for request in 0..REQUESTS {
+            if request % 15 == 14 {
+                self.disturb(&mut clients, until);
+            }
+            self.request(&mut clients, until);
+            let pause = (SECOND / 4) >> self.rng.random_range(0..10);
+            self.watch_versions(&mut clients, pause);
+        }
+        self.watch_versions(&mut clients, 60 * SECOND);
+        self.checker.require(clients.versions.len() > REQUESTS as usize / 5, || "invalid: few versions were acknowledged".into());
+        (0..HOSTS).for_each(|host| self.check_versions(host, &clients));
+    }
+
+    /// One host crashes, is cut off, or gets the record of a key before the log.
+    fn disturb(&mut self, clients: &mut Clients, until: WallTime) {
+        let (host, end) = (self.rng.random_range(0..HOSTS), self.now + self.rng.random_range(SECOND / 2..3 * SECOND));
+        match self.rng.random_range(0..4) {
+            0 => {
+                self.kill(host, usize::MAX);
+                self.at(end, Event::Start(host));
+            }
+            1 => {
+                let cut = self.split([host]);
+                self.at(end, Event::Mend(cut));
+            }
+            _ => {
+                self.watch_versions(clients, 3 * SECOND);
+                self.hold(host, Kind::History);
+                for _ in 0..3 {
+                    self.request(clients, until);
+                    self.watch_versions(clients, SECOND / 10);
+                    STRONG[0].keys.into_iter().for_each(|key| _ = self.ask((host + 1) % HOSTS, Command::MakeVisible(key)));
+                }
+                self.watch_versions(clients, SECOND / 2);
+                self.release(host, Kind::History);
+            }
+        }
+    }
+
+    fn request(&mut self, clients: &mut Clients, until: WallTime) {
+        let Some(host) = self.any_own_host() else { return };
+        let (key, payload) = (self.rng.random_range(0..KEYS.len()), self.fresh_payload());
+        let newest = if self.rng.random() { 2 } else { usize::MAX };
+        let known = clients.versions.iter_mut().rev().filter(|version| version.key == key).take(newest).choose(&mut self.rng);
+        let (wish, hash, is_locked) = match (self.rng.random_range(0..12), known) {
+            (0..4, Some(version)) => {
+                let now = self.ask(host, Command::Barrier(Barrier::Clock)).and_then(|call| self.wait_for(|world| world.reply(call)));
+                let Some(Reply::Barrier(Ok(now))) = now else { return };
+                let action = match self.rng.random_range(0..4) {
+                    0 => Action::Annotate { version: Some(version.id), name: RETENTION.to_owned(), value: None },
+                    _ => Action::Destroy(version.id),
+                };
+                version.is_doomed |= !version.is_locked && matches!(action, Action::Destroy(_));
+                self.write(host, edit(key, action, Clearance { now: WallTime(now), bypasses_governance: true }));
+                return;
+            }
+            // A revert to a version that is being destroyed may find that a disk has dropped its bytes already.
+            (4, Some(version)) if version.is_locked => (edit(key, Action::Revert(version.id), Clearance::default()), version.hash, false),
+            (5, _) => (edit(key, Action::Mark, Clearance::default()), None, false),
+            (6, _) => (STRONG[0].delete(key), None, false),
+            (roll, _) => {
+                let (put, lock) = (STRONG[0].put(key, payload), Retention { mode: LockMode::Compliance, until });
+                let hash = put.hash();
+                if roll < 9 { (with_entry(put, RETENTION, lock.to_string()), hash, true) } else { (put, hash, false) }
+            }
+        };
+        clients.waiting.extend(self.write(host, wish).map(|call| (call, key, hash, is_locked)));
+    }
+
+    /// Runs the world for so many microseconds. Collects the answers, and checks that no disk drops needed bytes.
+    fn watch_versions(&mut self, clients: &mut Clients, time: u64) {
+        let end = self.now + time;
+        while self.now < end && self.failure().is_none() && self.step() {
+            clients.waiting.retain(|&(call, key, hash, is_locked)| {
+                let Some(reply) = self.reply(call) else { return true };
+                if let Reply::Write(Ok(written)) = reply {
+                    let id = ObjectVersionId::Stamp(written.version.stamp);
+                    clients.versions.push(Acknowledged { key, id, hash, is_locked, is_doomed: false, holders: BTreeSet::new() });
+                }
+                false
+            });
+            for Acknowledged { id, hash, holders, .. } in clients.versions.iter_mut().filter(|version| !version.is_doomed) {
+                let has =
+                    BTreeSet::from_iter((0..HOSTS).filter(|host| hash.is_some_and(|hash| self.hosts[*host].disk.platter().has_row(hash))));
+                self.checker.require(holders.is_subset(&has), || format!("a disk has dropped the bytes of version {id}"));
+                *holders = has;
+            }
+        }
+    }
+
+    fn check_versions(&mut self, host: usize, clients: &Clients) {
+        let platter = self.hosts[host].disk.platter();
+        let objects: Vec<Object> = platter.records().filter_map(|(_, record)| record.winner()?.object().cloned()).collect();
+        for Acknowledged { key, id, hash, holders, .. } in clients.versions.iter().filter(|version| !version.is_doomed) {
+            let exists =
+                objects.iter().any(|object| object.key == KEYS[*key] && object.version_id() == *id && object.is_marker() == hash.is_none());
+            self.checker.require(exists && (hash.is_none() || holders.contains(&host)), || format!("n{host} has lost version {id}"));
+        }
+        for key in KEYS {
+            let versions = objects.iter().filter(|object| object.key == key);
+            let newest = versions.clone().max_by_key(|object| object.written()).filter(|object| !object.is_marker());
+            let is_right = versions.clone().find(|object| !object.is_archived()).map(Object::version_id) == newest.map(Object::version_id);
+            self.checker.require(is_right, || format!("at n{host} the current version of {key} is not the newest"));
+        }
+    }
+}
