@@ -53,6 +53,13 @@ def spread(servers, script, arguments):
     return rate([start_wrk(server, 1, CONNECTIONS // len(servers), SECONDS, script, *arguments[server]) for server in servers])
 
 
+def listing(servers, turn):
+    """A list of 1,000 keys, requests a second"""
+    for server in servers:
+        (FOLDER / server).write_text(presigned(server, "GET", "", "&list-type=2&prefix=get%2F"))
+    return spread(servers, "get.lua", {server: [FOLDER / server] for server in servers})
+
+
 def put(servers, turn):
     """PUT of 4 KiB, requests a second (goal: 3 times MinIO's)"""
     for server in servers:
@@ -74,6 +81,7 @@ parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--pairs", type=int, default=5, help="turns of each cluster")
 parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
 parser.add_argument("--baseline", help="compare with three nodes of this other build instead of MinIO")
+parser.add_argument("--versioning", action="store_true", help="also measure three nodes whose bucket keeps versions")
 parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
 options = parser.parse_args()
 if not options.isolated:
@@ -81,9 +89,13 @@ if not options.isolated:
 subprocess.run(["ip", "-batch", "-"], input=f"link set lo up\naddress add {HOST}/32 dev lo\n", text=True, check=True)
 peer = "the baseline" if options.baseline else "MinIO"
 clusters = {peer: nodes(options.baseline) if options.baseline else minio(), "nodes": nodes(options.binary)}
+if options.versioning:
+    clusters["with versioning"] = nodes(options.binary)
 for servers in clusters.values():
     eventually(lambda: all(map(has_bucket, servers)))
-for row in get, put:
+if options.versioning:
+    client(f"http://{servers[0]}").put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+for row in get, listing, put:
     turns = [{name: row(servers, turn) for name, servers in clusters.items()} for turn in range(options.pairs)]
     print(row.__doc__)
     for name in clusters:

@@ -1,0 +1,145 @@
+"""Measures `restore --at`, expiry and listings at full size, on three nodes of the release binary. Needs wrk and faketime.
+
+    tests/s3/run undo.py restore    100,000 objects are overwritten or deleted, and put back
+    tests/s3/run undo.py expiry     1,000 of 1,000,000 objects are due
+    tests/s3/run undo.py listing    a listing before and after each key gets 100 earlier versions
+    tests/s3/run undo.py clock      a node whose clock is a year ahead tries to destroy a locked version
+"""
+
+import argparse
+import glob
+import hashlib
+import http.client
+import os
+import re
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
+from statistics import median
+
+from botocore.exceptions import ClientError
+from load import BUCKET, CONNECTIONS, presigned, rate, start_wrk
+from nodes import FOLDER, Node, client, eventually, network, send
+
+
+def each(node, method, keys, body=lambda key: None):
+    """Sends a request for each key, and returns the bodies of the answers by key."""
+
+    def some(first):
+        connection, bodies = http.client.HTTPConnection(node.authority), {}
+        for key in keys[first::CONNECTIONS]:
+            connection.request(method, presigned(node.authority, method, key), body(key))
+            answer = connection.getresponse()
+            bodies[key] = answer.read()
+            assert answer.status < 300, bodies[key]
+        return bodies
+
+    with ThreadPoolExecutor(CONNECTIONS) as pool:
+        return {key: body for bodies in pool.map(some, range(CONNECTIONS)) for key, body in bodies.items()}
+
+
+def metric(node, name):
+    text = send("GET", node.url + "/metrics", None, {"Authorization": "Bearer " + ":".join(node.admin_key())}).data.decode()
+    return float(re.search(rf"(?m)^gossip_cdn_{name} (\S+)", text)[1])
+
+
+def stored(node):
+    return node.ask("GET", "/status")["payload_bytes"]
+
+
+def is_refused(call, **arguments):
+    try:
+        return not call(**arguments)
+    except ClientError as error:
+        return error.response["Error"]["Code"] == "AccessDenied"
+
+
+def restore(a, b, c):
+    a.ask("PATCH", f"/-/buckets/{BUCKET}?keep_versions=30d")
+    keys, content = [f"files/{number:06}" for number in range(100_000)], lambda key: hashlib.sha256(key.encode()).digest() * 4
+    each(a, "PUT", keys, content)
+    time.sleep(0.1)
+    then, thief = datetime.now(timezone.utc).isoformat(), client(b.url, *b.issue(f"read,write,delete:{BUCKET}"))
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(lambda key: thief.put_object(Bucket=BUCKET, Key=key, Body=key), keys[:10_000]))
+    for first in range(10_000, len(keys), 1000):
+        assert "Errors" not in thief.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": key} for key in keys[first : first + 1000]]})
+    version = thief.list_object_versions(Bucket=BUCKET, MaxKeys=2)["Versions"][1]
+    assert is_refused(thief.delete_object, Bucket=BUCKET, Key=version["Key"], VersionId=version["VersionId"])
+    eventually(lambda: stored(a) == stored(b) == stored(c))
+    before, began = stored(a), time.monotonic()
+    environment = os.environ | {"GOSSIP_CDN_KEY": ":".join(c.admin_key()), "GOSSIP_CDN_NODE": c.url}
+    subprocess.run([Node.binary, "restore", f"{BUCKET}/files", "--at", then], env=environment, check=True)
+    print(f"{time.monotonic() - began:.1f} s; new bytes of payloads: {[stored(node) - before for node in (a, b, c)]}", flush=True)
+    assert each(b, "GET", keys) == {key: content(key) for key in keys}
+    print("all objects have their bytes again")
+
+
+def expiry(*nodes):
+    def rule(name, expiration, **only):
+        return {"ID": name, "Status": "Enabled", "Filter": only, "Expiration": expiration}
+
+    def total(name):
+        return [metric(node, name) for node in nodes]
+
+    a, due = nodes[0], [f"due/{number}" for number in range(1000)]
+    for first in range(0, 999_000, 111_000):
+        each(a, "PUT", [f"kept/{number}" for number in range(first, first + 111_000)], lambda key: b"same")
+    each(a, "PUT", due, lambda key: os.urandom(100_000))
+    eventually(lambda: all(stored(node) >= 100_000_000 for node in nodes))
+    rules = [rule("due", {"Date": datetime(2020, 1, 1, tzinfo=timezone.utc)}, Prefix="due/")]
+    a.s3.put_bucket_lifecycle_configuration(Bucket=BUCKET, LifecycleConfiguration={"Rules": rules})
+    began = time.monotonic()
+    eventually(lambda: all(stored(node) < 100_000 for node in nodes))
+    print(f"the room is back on every node after {time.monotonic() - began:.1f} s")
+    print("objects left:", a.ask("GET", f"/-/buckets/{BUCKET}?limit=1")["bucket"]["usage"]["objects"])
+    print("expired:", total("expired_total"), "examined:", total("expiry_reads_total"))
+
+
+def listing(a, *_):
+    def lists_a_second():
+        (FOLDER / "paths").write_text(presigned(a.authority, "GET", "", "&list-type=2"))
+        return median(rate([start_wrk(a.authority, 1, 8, 2, "get.lua", FOLDER / "paths")]) for _ in range(5))
+
+    a.ask("PATCH", f"/-/buckets/{BUCKET}?keep_versions=forever")
+    keys, rates = [f"{number:03}" for number in range(300)], []
+    for rounds in 1, 100:
+        each(a, "PUT", keys * rounds, lambda key: b"same")
+        time.sleep(15)
+        rates.append(lists_a_second())
+    print(f"lists a second: {rates[0]:.0f} without and {rates[1]:.0f} with earlier versions")
+
+
+def clock(*nodes):
+    a, at = nodes[0], {"Bucket": "locked", "Key": "key"}
+    a.s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+    until = datetime.now(timezone.utc) + timedelta(days=1)
+    at["VersionId"] = a.s3.put_object(**at, Body=b"kept", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until)["VersionId"]
+    ahead = {"LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0], "FAKETIME": "+365d", "DONT_FAKE_MONOTONIC": "1"}
+    for node in nodes:
+        node.kill()
+        usual, node.environment = node.environment, node.environment | ahead
+        node.start()
+        eventually(lambda: send("GET", node.url + "/readyz").status == 200)
+        # The client's clock must be ahead too, or the node would refuse its signature.
+        command = ["aws", "--endpoint-url", node.url, "s3api", "delete-object", "--bucket", "locked", "--key", "key"]
+        command += ["--version-id", at["VersionId"], "--bypass-governance-retention"]
+        said = subprocess.run(command, env=os.environ | ahead, capture_output=True, text=True).stderr
+        assert "protected by a retention" in said, said
+        node.kill()
+        node.environment = usual
+        node.start()
+        eventually(lambda: send("GET", node.url + "/readyz").status == 200)
+    assert a.s3.get_object(**at)["Body"].read() == b"kept"
+    print("each node refused the admin while its clock was a year ahead")
+
+
+parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+parser.add_argument("what", choices=["restore", "expiry", "listing", "clock"])
+parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
+options = parser.parse_args()
+Node.binary = options.binary
+eventually(lambda: len(network()[0].ask("GET", "/status")["epoch"]["voters"]) == 3)
+network()[0].s3.create_bucket(Bucket=BUCKET)
+globals()[options.what](*network())
