@@ -420,10 +420,10 @@ mod tests {
         assert_eq!(snapshot(dir.path()), before);
 
         let format_file = dir.path().join("store.json");
-        std::fs::write(&format_file, r#"{"format": 11, "whatever": []}"#).unwrap();
+        std::fs::write(&format_file, r#"{"format": 12, "whatever": []}"#).unwrap();
         let before = snapshot(dir.path());
         let newer = refused(dir.path(), options());
-        assert!(matches!(newer, OpenError::NewerFormat { found: 11, ours: 10, .. }), "{newer}");
+        assert!(matches!(newer, OpenError::NewerFormat { found: 12, ours: 11, .. }), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
         std::fs::write(&format_file, r#"{"format": 7, "cluster": "test"}"#).unwrap();

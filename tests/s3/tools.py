@@ -60,7 +60,7 @@ class Tools(unittest.TestCase):
         self.folder.mkdir()
 
     def say(self, command):
-        done = subprocess.run(command.replace("@", f"cdn/{self.bucket}").split(), cwd=self.folder, capture_output=True, text=True)
+        done = subprocess.run(command.replace(" @", f" cdn/{self.bucket}").split(), cwd=self.folder, capture_output=True, text=True)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         return done.stdout
 

@@ -216,10 +216,10 @@ mod tests {
 
     #[test]
     fn a_change_of_the_settings_keeps_the_entries_that_this_release_does_not_know() {
-        let mut config = BucketConfig::decode(&entries(&[("created", "7"), ("public", ""), ("listable", ""), ("versioning", "on")]));
+        let mut config = BucketConfig::decode(&entries(&[("created", "7"), ("public", ""), ("listable", ""), ("replication", "on")]));
         assert!(config.is_public("a") && config.is_listable);
         config.set_public("", false);
-        assert_eq!(config.encode(WallTime(7), Stamp::default()), entries(&[("created", "7"), ("versioning", "on")]));
+        assert_eq!(config.encode(WallTime(7), Stamp::default()), entries(&[("created", "7"), ("replication", "on")]));
     }
 
     #[test]

@@ -99,7 +99,7 @@ mod tests {
             assert!(opened.bytes(proposed.hash).as_ref() == Some(&bytes));
             let transaction = opened.store.shared.database.begin_read().unwrap();
             assert!(transaction.list_tables().unwrap().all(|table| ![DECISIONS.name(), PROPOSED.name()].contains(&table.name())));
-            assert!(std::fs::read_to_string(opened.dir().join("store.json")).unwrap().contains(r#""format":10"#));
+            assert!(std::fs::read_to_string(opened.dir().join("store.json")).unwrap().contains(r#""format":11"#));
         }
     }
 }

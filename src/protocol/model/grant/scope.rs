@@ -200,7 +200,7 @@ mod tests {
             ["read", "write", "create", "delete", "metrics"].map(allowed),
             ["read,metrics", "write,create", "create", "delete", "metrics"]
         );
-        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin");
+        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy");
         assert_eq!(allowed("admin:photos"), "");
     }
 
