@@ -1,7 +1,8 @@
 //! Serves a bucket as a static web site.
 //!
 //! 1. A path that names an object returns that object. A path that names a folder but lacks the final slash is
-//!    redirected, for example from `/docs` to `/docs/`, unless a program without a key asks at the node's own name.
+//!    redirected, for example from `/docs` to `/docs/`, unless a program without a key asks for it without a query, at
+//!    the node's own name.
 //! 2. A folder returns its `index.html`, or a list of its files if it has no `index.html`. With `?zip`, a folder
 //!    returns a zip archive of its files.
 //! 3. Any other path gets status 404, with the bucket's `404.html` as the body if there is such an object.

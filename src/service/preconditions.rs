@@ -1,7 +1,7 @@
 //! Evaluates conditional reads (RFC 9110 section 13), which may result in 304 Not Modified or 412 Precondition Failed.
 //!
-//! Each API has its own `ETag` format, so it compares entity tags itself. This module compares the dates and applies
-//! the conditions in the standard order.
+//! The APIs accept different spellings of entity tags, so each parses them itself. This module compares the dates and
+//! applies the conditions in the standard order.
 
 use std::time::{Duration, SystemTime};
 

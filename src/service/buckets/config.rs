@@ -39,8 +39,8 @@ pub struct BucketConfig {
     pub is_eventual: bool,
     /// Whether the bucket keeps versions; `None` if it never has.
     pub versioning: Option<Versioning>,
-    /// The [`Document`]s, and entries that this release does not know. They are written back unchanged, so that a change at an older node
-    /// does not erase the settings of a newer one.
+    /// The [`Document`]s, and entries that this release does not know. They are written back unchanged, so that a change
+    /// at an older node does not erase the settings of a newer one.
     other: BTreeMap<String, String>,
 }
 
