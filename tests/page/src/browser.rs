@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use fantoccini::elements::Element;
+use fantoccini::error::CmdError;
 use fantoccini::{Client, ClientBuilder, Locator};
 use gossip_cdn_cluster::PATIENCE;
 use serde_json::{Value, json};
@@ -142,17 +144,24 @@ impl Browser {
     /// Waits for the first button, link, label or summary with that text, and clicks it.
     pub fn press(&self, text: &str) {
         let path = format!("//*[self::button or self::a or self::label or self::summary][normalize-space(.)={}]", quoted(text));
-        self.wait(async {
-            let found = self.client.wait().at_most(PATIENCE).for_element(Locator::XPath(&path)).await?;
-            found.click().await
-        });
+        self.act_on(Locator::XPath(&path), async |found| found.click().await);
     }
 
     /// Types into the element that the selector finds. A file picker takes paths.
     pub fn type_into(&self, selector: &str, text: &str) {
+        self.act_on(Locator::Css(selector), async |found| found.send_keys(text).await);
+    }
+
+    /// Waits for an element and acts on it. If the page has replaced the element in between, it is looked up again.
+    fn act_on(&self, locator: Locator<'_>, act: impl AsyncFn(Element) -> Result<(), CmdError>) {
+        let start = Instant::now();
         self.wait(async {
-            let found = self.client.wait().at_most(PATIENCE).for_element(Locator::Css(selector)).await?;
-            found.send_keys(text).await
+            loop {
+                match act(self.client.wait().at_most(PATIENCE).for_element(locator).await?).await {
+                    Err(error) if is_replaced(&error) && start.elapsed() < PATIENCE => {}
+                    result => return result,
+                }
+            }
         });
     }
 
@@ -170,6 +179,11 @@ impl Browser {
     pub fn address(&self) -> String {
         self.wait(self.client.current_url()).to_string()
     }
+}
+
+/// Whether an element has left the page. If it does so during a click, the driver finds no place or no node for it.
+fn is_replaced(error: &CmdError) -> bool {
+    error.is_stale_element_reference() || error.is_element_not_interactable() || error.is_unknown_error()
 }
 
 impl Drop for Browser {
