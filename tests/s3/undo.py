@@ -76,23 +76,37 @@ def restore(a, b, c):
     print("all objects have their bytes again")
 
 
+def ahead_by(days):
+    """The environment in which a program's clock is so many days ahead."""
+    return {"LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0], "FAKETIME": f"+{days}d", "DONT_FAKE_MONOTONIC": "1"}
+
+
 def expiry(*nodes):
-    def rule(name, expiration, **only):
-        return {"ID": name, "Status": "Enabled", "Filter": only, "Expiration": expiration}
+    def rule(prefix, days):
+        return {"ID": f"{days} days", "Status": "Enabled", "Filter": {"Prefix": prefix}, "Expiration": {"Days": days}}
 
     def total(name):
         return [metric(node, name) for node in nodes]
 
     a, due = nodes[0], [f"due/{number}" for number in range(1000)]
+    a.s3.put_bucket_lifecycle_configuration(Bucket=BUCKET, LifecycleConfiguration={"Rules": [rule("", 30), rule("due/", 1)]})
     for first in range(0, 999_000, 111_000):
         each(a, "PUT", [f"kept/{number}" for number in range(first, first + 111_000)], lambda key: b"same")
     each(a, "PUT", due, lambda key: os.urandom(100_000))
-    eventually(lambda: all(stored(node) >= 100_000_000 for node in nodes))
-    rules = [rule("due", {"Date": datetime(2020, 1, 1, tzinfo=timezone.utc)}, Prefix="due/")]
-    a.s3.put_bucket_lifecycle_configuration(Bucket=BUCKET, LifecycleConfiguration={"Rules": rules})
+    examined = None
+    while examined != (examined := total("expiry_reads_total")):
+        time.sleep(5)
+    print("examined while they were written:", examined, "bytes:", [stored(node) for node in nodes], flush=True)
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.environment |= ahead_by(3)
+        node.start()
     began = time.monotonic()
-    eventually(lambda: all(stored(node) < 100_000 for node in nodes))
-    print(f"the room is back on every node after {time.monotonic() - began:.1f} s")
+    while any(stored(node) >= 100_000 for node in nodes):
+        assert time.monotonic() - began < 600, [stored(node) for node in nodes]
+        time.sleep(1)
+    print(f"three days later, the room is back on every node {time.monotonic() - began:.1f} s after the start")
     print("objects left:", a.ask("GET", f"/-/buckets/{BUCKET}?limit=1")["bucket"]["usage"]["objects"])
     print("expired:", total("expired_total"), "examined:", total("expiry_reads_total"))
 
@@ -116,7 +130,7 @@ def clock(*nodes):
     a.s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
     until = datetime.now(timezone.utc) + timedelta(days=1)
     at["VersionId"] = a.s3.put_object(**at, Body=b"kept", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until)["VersionId"]
-    ahead = {"LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0], "FAKETIME": "+365d", "DONT_FAKE_MONOTONIC": "1"}
+    ahead = ahead_by(365)
     for node in nodes:
         node.kill()
         usual, node.environment = node.environment, node.environment | ahead
