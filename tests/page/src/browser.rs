@@ -158,7 +158,7 @@ impl Browser {
         self.wait(async {
             loop {
                 match act(self.client.wait().at_most(PATIENCE).for_element(locator).await?).await {
-                    Err(error) if is_replaced(&error) && start.elapsed() < PATIENCE => {}
+                    Err(error) if error.is_stale_element_reference() && start.elapsed() < PATIENCE => {}
                     result => return result,
                 }
             }
@@ -179,11 +179,6 @@ impl Browser {
     pub fn address(&self) -> String {
         self.wait(self.client.current_url()).to_string()
     }
-}
-
-/// Whether an element has left the page. If it does so during a click, the driver finds no place or no node for it.
-fn is_replaced(error: &CmdError) -> bool {
-    error.is_stale_element_reference() || error.is_element_not_interactable() || error.is_unknown_error()
 }
 
 impl Drop for Browser {
