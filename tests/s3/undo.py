@@ -103,9 +103,7 @@ def expiry(*nodes):
         node.environment |= ahead_by(3)
         node.start()
     began = time.monotonic()
-    while any(stored(node) >= 100_000 for node in nodes):
-        assert time.monotonic() - began < 600, [stored(node) for node in nodes]
-        time.sleep(1)
+    eventually(lambda: all(stored(node) < 100_000 for node in nodes))
     print(f"three days later, the room is back on every node {time.monotonic() - began:.1f} s after the start")
     print("objects left:", a.ask("GET", f"/-/buckets/{BUCKET}?limit=1")["bucket"]["usage"]["objects"])
     print("expired:", total("expired_total"), "examined:", total("expiry_reads_total"))
