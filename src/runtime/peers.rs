@@ -32,7 +32,7 @@ use actix_rt::net::ActixStream;
 use actix_service::Service;
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::{PayloadError, SendRequestError};
-use awc::http::header::{CONTENT_TYPE, HeaderValue, UPGRADE};
+use awc::http::header::{CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
 use awc::http::{Method, StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
@@ -136,9 +136,12 @@ impl Peers {
     }
 
     /// A client's request, addressed to another node. `Via` keeps that node from taking it for one of its own machine.
+    /// `Expect` is left out: this node has answered it already, and awc refuses it for an empty body.
     pub fn passed_on(&self, from: NodeId, to: &Target, head: &actix_web::dev::RequestHead) -> ClientRequest {
         let url = url(from, to, head.uri.path_and_query().map_or("/", |target| target.as_str()));
-        self.nodes.to(to).request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"))
+        let mut request = self.nodes.to(to).request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"));
+        request.headers_mut().remove(EXPECT);
+        request
     }
 
     /// Whether a node answers, and is neither about to stop nor catching up after its start.

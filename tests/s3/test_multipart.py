@@ -40,6 +40,11 @@ class Multipart(WithBucket):
         self.assertTrue(self.read() == LARGE + b"end")
         self.assertEqual((self.read(PartNumber=2), self.uploads(), self.folder.exists()), (b"end", [], False))
 
+    def test_an_empty_part_is_accepted_at_another_node(self):
+        self.begin()
+        self.complete([self.part(self.c, 1, b"")])
+        self.assertEqual(self.read(), b"")
+
     def test_wrong_or_damaged_parts_make_no_object(self):
         self.begin()
         one, two = self.part(self.a, 1, b"one"), self.part(self.a, 2, b"two")
