@@ -37,12 +37,16 @@ pub(super) fn metadata_of(payload: &Payload) -> &Metadata {
 
 /// The version of a key with that id, or else the current one, if the client may read it.
 pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
-    let service = &call.service;
-    let found = match version_id(key, version)? {
-        Some(id) => find_version(call, bucket, key, id).await?,
-        None => find_current(call, bucket, key).await?,
-    };
-    service.authorize_version(&call.principal(), &found).map(|()| found).map_err(refusal)
+    let found = look_up(call, bucket, key, version).await?;
+    call.service.authorize_version(&call.principal(), &found).map(|()| found).map_err(refusal)
+}
+
+/// The same without the check, for [`select`], which makes it.
+async fn look_up(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
+    match version_id(key, version)? {
+        Some(id) => find_version(call, bucket, key, id).await,
+        None => find_current(call, bucket, key).await,
+    }
 }
 
 async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, ApiError> {
@@ -76,7 +80,7 @@ async fn find_version(call: &Call, bucket: &str, key: &str, id: ObjectVersionId)
     Ok(found)
 }
 
-/// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
+/// Checks the access and the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
 fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), ApiError> {
     let (Payload { size, media_type, object, .. }, system_metadata) = (&found.payload, metadata_of(&found.payload));
     let tag = format!("\"{}\"", tag_of(&found.payload).value());
@@ -150,7 +154,7 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) {
 
 pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answer<dto::GetObjectOutput> {
     let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = input;
-    let found = find(call, &bucket, &key, version_id.as_deref()).await?;
+    let found = look_up(call, &bucket, &key, version_id.as_deref()).await?;
     let select = |found: &Found| select(call, found, range, part_number).map(|(headers, range)| (range.clone(), (headers, range)));
     let (_, (headers, range), opened) = call.service.read(found.with(call.prefetch.take()), select).await?;
     call.service.blobs.counts.downloaded_bytes.inc_by(range.end - range.start);
@@ -164,7 +168,7 @@ pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answe
 
 pub(super) async fn head_object(call: &Call, input: dto::HeadObjectInput) -> Answer<dto::HeadObjectOutput> {
     let dto::HeadObjectInput { bucket, key, version_id, range, part_number, .. } = input;
-    let (headers, _) = select(call, &find(call, &bucket, &key, version_id.as_deref()).await?, range, part_number)?;
+    let (headers, _) = select(call, &look_up(call, &bucket, &key, version_id.as_deref()).await?, range, part_number)?;
     Ok(S3Response::with_headers(Default::default(), headers))
 }
 

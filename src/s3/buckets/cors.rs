@@ -27,11 +27,12 @@ pub struct Cors {
 
 impl Cors {
     /// `None` unless the request is for a bucket with rules. A request with credentials and without an origin comes
-    /// from no page, and no shared cache stores its answer.
+    /// from no page, and its answer has `Vary: Origin` anyway.
     pub fn of(request: &HttpRequest) -> Option<Self> {
         let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
         let origin = text(header::ORIGIN);
-        let service = request.app_data::<Data<Service>>().filter(|_| origin.is_some() || text(header::AUTHORIZATION).is_none())?;
+        let has_credentials = || text(header::AUTHORIZATION).is_some() || request.query_string().contains("&X-Amz-Signature=");
+        let service = request.app_data::<Data<Service>>().filter(|_| origin.is_some() || !has_credentials())?;
         let site = || Some(&service.settings.sites).filter(|sites| !sites.is_empty())?.get(&host_name(request.head())?).cloned();
         let in_path = || split(request.path()).filter(|(owner, ..)| owner.is_none()).map(|(_, bucket, _)| bucket.to_owned());
         let rules: CorsRules =
