@@ -114,10 +114,10 @@ class Node:
 
 
 @functools.cache
-def network():
+def network(*flags):
     """Three nodes of a closed network that know each other."""
-    nodes = [Node()]
-    nodes += [Node("--join", nodes[0].ask("POST", "/invitations")["invitation"]) for _ in range(2)]
+    nodes = [Node(*flags)]
+    nodes += [Node("--join", nodes[0].ask("POST", "/invitations")["invitation"], *flags) for _ in range(2)]
     for node in nodes:
         eventually(lambda: [member["state"] for member in node.ask("GET", "/members")["members"]] == ["alive"] * 3)
     return nodes
@@ -126,8 +126,10 @@ def network():
 class WithBucket(unittest.TestCase):
     """Each test has a new bucket. It writes at the node `a`, and reads at `b`."""
 
+    flags = ()
+
     def setUp(self):
-        self.a, self.b, self.c = network()
+        self.a, self.b, self.c = network(*self.flags)
         self.bucket = uuid.uuid4().hex
         self.at = {"Bucket": self.bucket, "Key": "key"}
         self.url = f"{self.a.url}/{self.bucket}/key"

@@ -1,4 +1,4 @@
-"""DuckDB, pyarrow and Django with their usual settings."""
+"""DuckDB, pyarrow and Django with their usual settings, at nodes whose disks are declared encrypted."""
 
 from pathlib import Path
 
@@ -7,11 +7,13 @@ import duckdb
 import duckdb_extension_httpfs
 import pyarrow.fs
 from django.core.files.base import ContentFile
-from nodes import KEY, SECRET, Node, WithBucket, send
+from nodes import KEY, SECRET, WithBucket, send
 from storages.backends.s3 import S3Storage
 
 
 class Libraries(WithBucket):
+    flags = ("--encrypted-disks",)
+
     def test_duckdb_globs_a_public_bucket_without_a_key(self):
         self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
         for number in range(3):
@@ -29,8 +31,6 @@ class Libraries(WithBucket):
 
     def test_the_link_of_a_public_and_encrypted_upload_by_django_opens(self):
         django.conf.settings.configure()
-        node = Node("--encrypted-disks")
-        node.s3.create_bucket(Bucket=self.bucket)
         options = {"default_acl": "public-read", "querystring_auth": False, "object_parameters": {"ServerSideEncryption": "AES256"}}
-        storage = S3Storage(bucket_name=self.bucket, endpoint_url=node.url, **options)
+        storage = S3Storage(bucket_name=self.bucket, endpoint_url=self.a.url, **options)
         self.assertEqual(send("GET", storage.url(storage.save("avatar.txt", ContentFile(b"me")))).data, b"me")
