@@ -9,6 +9,7 @@ import { notice, problem, why } from './notices.js';
 import { may, places } from './rights.js';
 import { anchor, opening, shareButton } from './share.js';
 import { blobs, buckets as texts, general, share } from './texts.js';
+import { versionsOf } from './versions.js';
 
 const PAGE = 60;
 /** The largest picture that is shown, in bytes. The browser loads all of it and scales it down. */
@@ -30,6 +31,7 @@ export function bucketsView(place) {
   let wanted = 1;
   let drawn = null;
   const tiles = new Map();
+  const versions = versionsOf(name, prefix);
 
   const load = inTurn(async () => {
     try {
@@ -44,6 +46,7 @@ export function bucketsView(place) {
       const warning = pages.some((page) => page.stale) ? h('p', { className: 'warning', role: 'status' }, texts.stale) : null;
       keepFocus(body, () => show(body, warning, parts));
       more.hidden = pages.at(-1).next === null;
+      if (name && pages[0].bucket.keep_versions !== 'off' && !versions.isConnected) more.after(versions);
     } catch (error) {
       drawn = null;
       show(body, problem(error, load));

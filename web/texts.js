@@ -94,6 +94,12 @@ export const buckets = {
   unreadable: 'This key cannot list this folder.', noneOfKey: 'This key has access to no existing bucket.',
 };
 
+export const versions = {
+  title: 'Earlier versions and deleted files', none: 'This folder has no versions.',
+  state: 'State', actions: 'Actions', current: 'current', earlier: 'earlier', deleted: 'deleted',
+  restore: 'Restore', restored: (name) => `Restored ${name}.`,
+};
+
 export const placement = {
   title: 'Copies', copies: 'Copies of each blob', kept: 'Stored on this node', cached: 'Cached on this node', short: 'Under-replicated', open: 'In the repair queue',
   gives: (node, space, zone) => `${node} contributes ${space}${zone ? ` in zone ${zone}` : ''}`,

@@ -183,6 +183,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(buckets::change_bucket);
     routes.add(buckets::remove_bucket);
     routes.add(buckets::versions::restore_folder);
+    routes.add(buckets::versions::list_versions);
+    routes.add(buckets::versions::restore_version);
     // Last, so that a key never hides another route.
     routes.add(objects::read_object);
     routes.add(objects::put_object);

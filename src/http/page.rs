@@ -37,7 +37,7 @@ const SCRIPT: &str = "node.js";
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "buckets.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js"
     "marks.js" "members.js" "messages.js" "network.js" "notices.js" "preview.js" "rights.js" "selection.js" "share.js"
-    "signin.js" "spread.js" "texts.js" "uploads.js" "placement.js"));
+    "signin.js" "spread.js" "texts.js" "uploads.js" "placement.js" "versions.js"));
 
 /// The content for a client that may not read.
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this page, enable \

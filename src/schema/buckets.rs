@@ -74,6 +74,34 @@ pub struct RestoreResponse {
     pub next: Option<String>,
 }
 
+/// A page of the versions in a bucket.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ObjectVersionsResponse {
+    /// The versions and delete markers, sorted by key. The newest of each key comes first.
+    pub versions: Vec<ObjectVersionResponse>,
+    /// The value to pass as `after` for the next page, or null on the last page.
+    pub next: Option<String>,
+    /// The value to pass as `after_version` with it.
+    pub next_version: Option<String>,
+}
+
+/// A version of an object, or a delete marker.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ObjectVersionResponse {
+    /// The GUID under which this version can be read now; null for a delete marker.
+    pub id: Option<String>,
+    /// The object's full key.
+    pub key: String,
+    /// The id of the version, as in the S3 API.
+    pub version: String,
+    /// Whether it is the newest version of its key.
+    pub latest: bool,
+    /// The size in bytes.
+    pub size: u64,
+    /// When it was written.
+    pub created: String,
+}
+
 /// A page of keys.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct KeysResponse {

@@ -1,19 +1,101 @@
-//! The native API's part of versioning: the setting that keeps versions, and the restore of a folder.
+//! The native API's part of versioning: the setting that keeps versions, their list, and restores.
 
 use actix_web::web::{Data, Query};
-use actix_web::{HttpRequest, HttpResponse, post};
-use gossip_cdn_protocol::model::object::archive::Versioning;
-use gossip_cdn_schema::buckets::RestoreResponse;
+use actix_web::{HttpRequest, HttpResponse, get, post};
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
+use gossip_cdn_schema::blobs::written;
+use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse, RestoreResponse};
 use gossip_cdn_schema::time::parse_rfc3339;
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::buckets::versions::Reverted;
 use gossip_cdn_service::lifecycle::Lifecycle;
 use gossip_cdn_service::{Error, Service};
+use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
 
-use crate::auth;
-use crate::auth::may::{May, MayDelete, PartOfBucket};
+use crate::auth::may::{AnyKey, May, MayCreate, MayDelete, MayRead, PartOfBucket};
+use crate::blobs::list::page_limit;
 use crate::errors::HttpError;
+use crate::{NO_STORE, auth};
+
+/// Which versions to list.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(crate) struct VersionsQuery {
+    /// Lists only the keys that start with this prefix.
+    prefix: String,
+    /// The pagination cursor: the value of `next` in the previous page.
+    after: String,
+    /// The value of `next_version` in the previous page.
+    after_version: Option<String>,
+    /// The page size, from 1 to 1000. The default is 100.
+    limit: Option<usize>,
+}
+
+/// The version to restore.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct VersionQuery {
+    /// The object's full key.
+    key: String,
+    /// The id of the version, from the list.
+    version: String,
+}
+
+/// Lists the versions and the delete markers in a bucket.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), VersionsQuery),
+    responses((status = 200, description = "A page of versions", body = ObjectVersionsResponse),
+        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
+#[get("/-/versions/{bucket}")]
+pub(crate) async fn list_versions(
+    AnyKey(principal): AnyKey,
+    May(PartOfBucket(name)): MayRead<PartOfBucket>,
+    request: HttpRequest,
+    query: Query<VersionsQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let (VersionsQuery { prefix, after, after_version, limit }, freshness) = (&*query, auth::freshness(&request));
+    service.authorize_private(&principal, Right::Read, Resource::Listing(service.buckets.owner, &name, prefix))?;
+    service.buckets.find(&freshness, &name).await?;
+    let query = KeyQuery { prefix, delimiter: "", after, limit: page_limit(*limit)? };
+    let page = service.buckets.versions(&freshness, &name, query, after_version.as_deref().map(version_id).transpose()?).await?;
+    let describe = |(ListedObject { key, stamp, size, id, is_marker, .. }, latest)| {
+        let blob = service.buckets.version(&name, &key, id)?.filter(|_| !is_marker).map(|(blob, _)| blob.to_string());
+        Ok(ObjectVersionResponse { id: blob, key, version: id.to_string(), latest, size, created: written(stamp, (service.wall)()) })
+    };
+    let versions = page.versions.into_iter().map(describe).collect::<Result<_, Error>>()?;
+    let (next, next_version) = page.next.map(|(key, id)| (key, id.map(|id| id.to_string()))).unzip();
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(ObjectVersionsResponse { versions, next, next_version: next_version.flatten() }))
+}
+
+/// Makes an earlier version of an object the current one again. All versions stay.
+///
+/// It needs the read and write rights on the key.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), VersionQuery),
+    responses((status = 204, description = "The object has that content again"),
+        (status = 404, description = "The key has no such version", content_type = "application/problem+json"),
+        (status = 409, description = "The bucket does not keep versions", content_type = "application/problem+json")))]
+#[post("/-/versions/{bucket}")]
+pub(crate) async fn restore_version(
+    May(PartOfBucket(name)): MayCreate<PartOfBucket>,
+    request: HttpRequest,
+    query: Query<VersionQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    if query.key.is_empty() || query.key.contains('\0') {
+        return Err(Error::Invalid("bad-query", "`key` cannot be empty, or contain a zero byte.".to_owned()).into());
+    }
+    service.restore_version(&auth::principal(&request), &name, &query.key, version_id(&query.version)?).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+fn version_id(text: &str) -> Result<ObjectVersionId, Error> {
+    text.parse().map_err(|_| Error::Invalid("bad-query", "This is not the id of a version. Take it from the list of versions.".to_owned()))
+}
 
 /// What to restore.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]

@@ -147,16 +147,41 @@ impl Service {
         }
         let freshness = Freshness::latest();
         let page = self.buckets.versions(&freshness, bucket, KeyQuery { prefix, delimiter: "", after, limit: REVERT_PAGE }, None).await?;
-        let bucket = self.buckets.find(&freshness, bucket).await?;
-        if !bucket.config.keeps_versions() {
-            let why = "This bucket does not keep versions. `gossip-cdn bucket set BUCKET --keep-versions 30d` keeps them from now on.";
-            return Err(Error::Conflict("no-versions", why.to_owned()));
-        }
+        let bucket = self.versioned_bucket(&freshness, bucket).await?;
         let keys = page.versions.iter().filter(|(_, is_latest)| *is_latest).map(|(version, _)| version.key.as_str());
         let reverts = stream::iter(keys).map(|key| self.revert_key(author, (&bucket, key), at)).buffer_unordered(REVERTS_AT_ONCE);
         let actions: Vec<Option<Action>> = reverts.try_collect().await?;
         let deleted = actions.iter().flatten().filter(|action| **action == Action::Mark).count() as u64;
         Ok(Reverted { restored: actions.iter().flatten().count() as u64 - deleted, deleted, next: page.next.map(|(key, _)| key) })
+    }
+
+    /// Makes an earlier version of a key the current one again, as a new version. No bytes are copied.
+    pub async fn restore_version(&self, author: &Principal, bucket: &str, key: &str, id: ObjectVersionId) -> Result<(), Error> {
+        for right in [Right::Read, Right::Write] {
+            self.authorize_private(author, right, Resource::Object(self.buckets.owner, bucket, key))?;
+        }
+        let freshness = Freshness::latest();
+        self.barriers.before_read(&freshness, Resource::Bucket(bucket)).await?;
+        let bucket = self.versioned_bucket(&freshness, bucket).await?;
+        let versions = self.buckets.versions_of(&bucket.name, key)?;
+        let wanted = versions.iter().find(|version| version.id == id && !version.is_marker).ok_or(Error::UnknownVersion)?;
+        let action = self.reverting_to(author, &bucket, wanted)?;
+        self.edit(author, (&bucket, key), (action, false), &WriteOptions::default()).await.map(drop)
+    }
+
+    async fn versioned_bucket(&self, freshness: &Freshness, name: &str) -> Result<Bucket, Error> {
+        let why = "This bucket does not keep versions. `gossip-cdn bucket set BUCKET --keep-versions 30d` keeps them from now on.";
+        let bucket = Some(self.buckets.find(freshness, name).await?).filter(|bucket| bucket.config.keeps_versions());
+        bucket.ok_or_else(|| Error::Conflict("no-versions", why.to_owned()))
+    }
+
+    /// The action that brings a version back. If that version was public, the author must be allowed to publish.
+    fn reverting_to(&self, author: &Principal, bucket: &Bucket, version: &ListedObject) -> Result<Action, Error> {
+        let object = self.content(bucket, version)?.and_then(|payload| payload.object);
+        if object.is_some_and(|object| object.system_metadata.get(ACL).is_some_and(|acl| acl == PUBLIC_READ)) {
+            self.authorize_publishing(author, bucket, &version.key)?;
+        }
+        Ok(Action::Revert(version.id))
     }
 
     /// Returns what it has done; `None` if the key is as it was.
@@ -169,13 +194,7 @@ impl Service {
             (Some(then), Some(now)) if then.hash == now.hash && self.content(bucket, then)? == self.content(bucket, now)? => {
                 return Ok(None);
             }
-            (Some(then), _) => {
-                let object = self.content(bucket, then)?.and_then(|payload| payload.object);
-                if object.is_some_and(|object| object.system_metadata.get(ACL).is_some_and(|acl| acl == PUBLIC_READ)) {
-                    self.authorize_publishing(author, bucket, key)?;
-                }
-                Action::Revert(then.id)
-            }
+            (Some(then), _) => self.reverting_to(author, bucket, then)?,
         };
         self.edit(author, (bucket, key), (action.clone(), false), &WriteOptions::default()).await.map(|_| Some(action))
     }

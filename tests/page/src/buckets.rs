@@ -1,6 +1,6 @@
 //! Tests browsing a bucket in the node's web page, and opening a bucket as a website.
 
-use gossip_cdn_cluster::{Network, Node, eventually};
+use gossip_cdn_cluster::{Network, Node, eventually, send};
 
 use crate::access::{rules, violations};
 use crate::browser::Browser;
@@ -66,4 +66,22 @@ fn a_node_without_a_majority_lists_what_it_knows_and_says_so() {
     let browser = Browser::at(&network.nodes[0].url("/#/buckets/site/"));
     browser.says(".warning", "cannot confirm that this list is up to date");
     browser.says("table", "a.txt");
+}
+
+#[test]
+fn a_deleted_file_is_listed_among_the_versions_and_comes_back() {
+    let node = Node::alone();
+    assert_eq!(node.put("/-/buckets/work", b"").status, 201);
+    assert_eq!(send("PATCH", &node.url("/-/buckets/work?keep_versions=30d"), &[], None).status, 200);
+    assert_eq!(node.put("/work/plans/a.txt", b"first").status, 201);
+    assert!(node.delete("/work/plans/a.txt").status < 300);
+    let browser = Browser::at(&node.url("/#/buckets/work/plans/"));
+    browser.press("Earlier versions and deleted files");
+    browser.says("table.versions", "deleted");
+    assert_eq!(violations(&browser, &rules()), [""; 0]);
+    browser.press("Download");
+    eventually("the earlier version is saved", || browser.downloaded("a.txt").is_some_and(|bytes| bytes == b"first"));
+    browser.press("Restore");
+    browser.says("table.versions", "current");
+    assert_eq!(node.get("/work/plans/a.txt").body, b"first");
 }
