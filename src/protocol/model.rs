@@ -7,6 +7,7 @@
 //! | comparing sets of records | [`item`], [`sketch`], [`summary`] |
 //! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
 //! | placement | [`layout`], [`rendezvous`], [`keeping`] |
+//! | the HTTP cache | [`purge`] |
 
 pub mod admission;
 pub mod calls;
@@ -21,6 +22,7 @@ pub mod layout;
 pub mod member;
 pub mod object;
 pub mod owner;
+pub mod purge;
 pub mod record;
 pub mod rendezvous;
 pub(crate) mod schedule;

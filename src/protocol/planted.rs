@@ -184,6 +184,14 @@ bugs! {
     LatestClockTrusted = "latest-clock-trusted",
     /// A node changes its relays without a new incarnation number.
     RelaysWithoutIncarnation = "relays-without-incarnation",
+    /// A cached response carries the number of the purges at the end of its fetch.
+    PurgeDatedByEnd = "purge-dated-by-end",
+    /// A request shares a fetch that began before a purge of its URL.
+    PurgedFetchJoined = "purged-fetch-joined",
+    /// A home answers a node that knows more purges.
+    HomeNotTold = "home-not-told",
+    /// A node that has missed purges keeps its cache.
+    PurgeGapIgnored = "purge-gap-ignored",
 }
 
 std::thread_local! {

@@ -15,7 +15,7 @@
 //! 4. A run in which too few faults or writes occurred proves nothing, so it counts as a failure.
 //!
 //! See [`world`] for how a network runs, [`story`] for scenarios with transcripts, [`report`] for running many seeds,
-//! [`traps`] for scenarios that catch rare bugs, and [`hostile`] for fuzzing.
+//! [`traps`] for scenarios that catch rare bugs, [`hostile`] for fuzzing, and [`purges`] for the HTTP cache.
 
 mod checker;
 mod chronicle;
@@ -33,6 +33,7 @@ pub mod figures;
 pub mod hostile;
 pub mod meter;
 pub mod plant;
+pub mod purges;
 pub mod report;
 pub mod story;
 pub mod transcript;

@@ -13,6 +13,7 @@ mod hostile;
 mod meter;
 mod owners;
 mod placement;
+mod purges;
 mod relays;
 mod scenarios;
 mod second_copy;
