@@ -152,6 +152,7 @@ fn bootstrap(config: BootstrapConfig) -> i32 {
 }
 
 fn demo(config: DemoConfig) -> i32 {
+    let origin = config.origin.clone();
     let announce = |demo: &daemon::RunningDemo| {
         let mut text = format!("listening on http://{} bootstrap\n", demo.bootstrap.address);
         for node in &demo.nodes {
@@ -162,6 +163,13 @@ fn demo(config: DemoConfig) -> i32 {
                 "\nEvery node is an S3 endpoint too. Try:\n  export AWS_ENDPOINT_URL=http://{} AWS_ACCESS_KEY_ID={DEMO_KEY} \
                  AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  aws s3 cp README.md s3://demo/\n",
                 node.address
+            ));
+        }
+        if let Some((origin, node)) = origin.zip(demo.nodes.first()) {
+            let (url, node) = (format!("http://{}:{}/", DemoConfig::CACHED_NAME, node.address.port()), node.address);
+            text.push_str(&format!(
+                "\nAll nodes are one cache in front of {origin}. Try this twice, and look at Cache-Status:\n  curl -I {url}\n\
+                 Then empty the cache:\n  gossip-cdn purge {url} --prefix --node http://{node}\n"
             ));
         }
         print(text.as_bytes());

@@ -9,7 +9,7 @@ use std::{fs, io};
 
 /// The crates in `src/`, from top to bottom. A crate may use only crates of lower layers.
 const CRATES: &[&[&str]] =
-    &[&["daemon"], &["cli", "http", "s3"], &["service"], &["runtime"], &["server"], &["schema"], &["store"], &["protocol"]];
+    &[&["daemon"], &["cli", "http", "s3"], &["cache"], &["service"], &["runtime"], &["server"], &["schema"], &["store"], &["protocol"]];
 /// The command line and the bootstrap node store no blobs, so they may use only these crates.
 const CLIENT_CRATES: &[&str] = &["server", "schema", "protocol"];
 /// The top-level modules of the protocol core, from top to bottom. A module may use its own layer and lower layers.

@@ -12,6 +12,7 @@
 //! | `health`, `recover` | files that lack copies, and their older versions; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
 //! | `owners`, `access_keys`, `shares` | invitations, expulsions, access keys and shared links |
+//! | `purge` | the cache in front of origins |
 //! | `messages` | the message history |
 //! | `screen`, `error` | output, and exit codes |
 
@@ -32,6 +33,7 @@ mod messages;
 mod network;
 mod owners;
 mod placement;
+mod purge;
 mod put;
 mod recover;
 mod screen;
@@ -74,6 +76,11 @@ pub enum ClientCommand {
     /// List, create and remove buckets, make them public or private, and set their quotas and consistency
     #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
+    /// Remove URLs from the cache that all your nodes keep in front of an origin (see `gossip-cdn node --origin`)
+    #[command(after_help = "Example: gossip-cdn purge https://www.example.org/index.html\n         \
+                            gossip-cdn purge https://www.example.org/news/ --prefix\n         \
+                            gossip-cdn purge https://www.example.org --group prices")]
+    Purge(purge::PurgeArgs),
     /// List the current versions of a blob and explain which one is served
     #[command(after_help = "Example: gossip-cdn versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Versions(list::BlobArgs),
@@ -175,6 +182,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Ls(arguments) => list::ls(&screen, arguments).await,
         ClientCommand::Rm(arguments) => list::rm(&screen, arguments).await,
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
+        ClientCommand::Purge(arguments) => purge::run(&screen, arguments).await,
         ClientCommand::Versions(arguments) => list::versions(&screen, arguments).await,
         ClientCommand::Holders(arguments) => list::holders(&screen, arguments).await,
         ClientCommand::Say(arguments) => messages::say(&screen, arguments).await,

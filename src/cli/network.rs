@@ -21,7 +21,7 @@ const WATCH: Duration = Duration::from_secs(1);
 /// Moves the cursor home and clears what is below it.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
-/// What `status` shows without `--all`.
+/// What `status` shows without `--all`, besides the origins and their hit rates.
 const BRIEF: [&str; 14] = [
     "name",
     "address",
@@ -93,7 +93,8 @@ pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
     let mut rows = Vec::new();
     flatten("", &status, &mut rows);
     if !arguments.all {
-        rows.retain(|row| BRIEF.iter().any(|name| row.first().is_some_and(|found| found == name)));
+        let is_of_origin = |name: &str| name.starts_with("cache.origins.") && (name.ends_with(".hit_rate") || name.ends_with(".url"));
+        rows.retain(|row| row.first().is_some_and(|name| BRIEF.contains(&name.as_str()) || is_of_origin(name)));
     }
     screen.raw(&if arguments.json { format!("{status}\n") } else { table(&rows) })?;
     Ok(Tally::default())

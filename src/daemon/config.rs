@@ -11,6 +11,7 @@ mod flags;
 mod hosts;
 mod join;
 mod lan;
+mod origins;
 mod remote_tier;
 mod root_key;
 
@@ -134,6 +135,10 @@ pub struct NodeConfig {
     pub hosts: Vec<String>,
     /// The buckets that have host names of their own, by these names in lower case.
     pub sites: BTreeMap<String, String>,
+    /// The base URLs of the web servers that the node caches, by the host names of their clients in lower case.
+    pub origins: BTreeMap<String, String>,
+    /// The configuration file, if the origins come from there and so can change.
+    pub origins_file: Option<PathBuf>,
     /// Other origins whose pages may write here.
     pub allow_origin: Vec<String>,
     /// The key that locks the node.
@@ -238,6 +243,8 @@ impl NodeConfig {
             votes: !(flags.no_vote || file.no_vote),
             hosts,
             sites,
+            origins_file: flags.config.filter(|_| flags.origin.is_empty()),
+            origins: origins::read(&stronger(flags.origin, file.origin))?,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             key,
             buckets: stronger(flags.s3_bucket, file.s3_bucket).iter().flat_map(|names| names.split_whitespace()).map(Into::into).collect(),

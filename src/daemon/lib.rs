@@ -16,6 +16,7 @@ pub mod config;
 mod demo;
 mod enrolment;
 mod open_files;
+mod origins;
 mod remote_tier;
 mod restore;
 mod router;
@@ -34,6 +35,7 @@ use actix_web::App;
 use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
+use gossip_cdn_cache::{Cache, Worker};
 use gossip_cdn_http as http;
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreError, node};
 use gossip_cdn_runtime::driver::{self, Driver, Handle};
@@ -310,8 +312,12 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &arbiters[0].handle())).unwrap_or_default();
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
-    let (server, streams, service) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
-    let shutdown = service().shutdown;
+    let cache = origins::open(&config, &dir, &store).await?;
+    let stores = (&store, scrub, Arc::clone(&cache));
+    let (server, streams, service) = serve(&config, (listener, certificate, renewed), settings, stores, &handle, &tasks, health)?;
+    let (shutdown, purging, followed) = (service().shutdown, service.clone(), Arc::clone(&cache));
+    spawn_on(&arbiters[0].handle(), move || async move { Worker::new(followed, Data::new(purging())).follow_purges().await });
+    spawn_on(&arbiters[0].handle(), move || origins::reload(config, cache));
     spawn_on(&arbiters[0].handle(), move || jobs::expire(service()));
     let expiring = store.clone();
     spawn_on(&arbiters[0].handle(), move || jobs::expire_covered_payloads(expiring));
@@ -452,11 +458,11 @@ fn serve(
     config: &NodeConfig,
     (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Renewed>),
     settings: Settings,
-    (store, scrub): (&Store, Scrub),
+    (store, scrub, cache): (&Store, Scrub, Arc<Cache>),
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
-) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Send + use<>), StartError> {
+) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Clone + Send + use<>), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let (advertised, max_waiting) = (settings.address.clone(), settings.max_requests);
@@ -484,11 +490,12 @@ fn serve(
     let ready = Ready::new(move || health.check(watched.degraded()));
     let tls = tls::chooser(store, Data::clone(&peers), certificate, renewed);
     let app = move || {
-        let peers = Data::clone(&peers);
+        // Each server thread makes its own service, because only that thread may use it.
+        let (peers, service) = (Data::clone(&peers), Data::new(service()));
         App::new()
             .configure(problem::configure)
-            // Each server thread makes its own, because only that thread may use it.
-            .app_data(Data::new(service()))
+            .app_data(Data::new(Worker::new(Arc::clone(&cache), Data::clone(&service))))
+            .app_data(service)
             .app_data(Data::new(ready.clone()))
             .app_data(guards.clone())
             .app_data(proxies.clone())

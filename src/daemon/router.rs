@@ -1,21 +1,32 @@
-//! Dispatches a request to a bucket's website, the S3 API, or the native API.
+//! Dispatches a request to the HTTP cache, a bucket's website, the S3 API, or the native API.
 
-use actix_web::HttpRequest;
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::web::Data;
+use actix_web::web::{Data, Payload};
+use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_cache as cache;
 use gossip_cdn_http as http;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_s3 as s3;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request::metrics::RequestKind;
+use gossip_cdn_server::request::note;
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 
-/// Middleware. Sites come before the APIs, because no request to the name of a bucket may reach one.
-pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+/// Middleware. Origins and sites come before the APIs, because no request to their names may reach one.
+pub(super) async fn route(
+    guards: Data<Guards>,
+    worker: Data<cache::Worker>,
+    request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> actix_web::Result<ServiceResponse> {
+    if cache::is_from_node(request.request()) {
+        return Box::pin(serve_cache_of_node(worker, request)).await;
+    }
     if request.conn_data::<Relayed>().is_some() && !Box::pin(is_between_nodes(request.request())).await {
         return Ok(request.error_response(Problem::new(
             StatusCode::FORBIDDEN,
@@ -26,6 +37,10 @@ pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: N
     if is_readiness_check(request.request()) {
         http::note_kind(request.request());
         return http::admit(request, next).await;
+    }
+    // Other nodes name this one by its address, whatever that is.
+    if let Some(origin) = worker.cache.origin_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none()) {
+        return Box::pin(http::serve_origin(request, worker, origin)).await;
     }
     let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else { return dispatch(&guards, request, next).await };
     let mut answer = match *request.method() {
@@ -41,6 +56,13 @@ pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: N
     };
     cors.apply(answer.headers_mut());
     Ok(answer)
+}
+
+async fn serve_cache_of_node(worker: Data<cache::Worker>, mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
+    let (body, (request, _)) = (request.extract::<Payload>().await?, request.into_parts());
+    note(&request, |details| details.kind = RequestKind { api: "peer", operation: "cache" });
+    let answer = cache::serve_node(worker, &request, body).await.unwrap_or_else(HttpResponse::from_error);
+    Ok(ServiceResponse::new(request, answer))
 }
 
 async fn dispatch(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {

@@ -21,10 +21,12 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::link::{self, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::headers::{entity_tag, etag_of};
+use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
@@ -200,6 +202,16 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
         service.blobs.record(blob).await?;
     }
     Ok(principal)
+}
+
+/// Whether a request has a credential whose id marks it as a key of a network like this one. The id of the root key may
+/// be any word, so it counts only in a bearer token.
+pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> bool {
+    let Some(credential) = credential(request.headers()) else { return false };
+    let is_bearer =
+        request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"bearer"));
+    let is_root = |id| is_bearer && service.settings.root_key.as_ref().is_some_and(|key| key.id == id);
+    credential.split_once(':').is_some_and(|(id, _)| id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || is_root(id))
 }
 
 /// The `ID:SECRET` in `Authorization`, as a bearer token or as HTTP Basic (RFC 7617). Other schemes are meant for a proxy.

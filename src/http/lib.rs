@@ -10,11 +10,12 @@
 //! | `blobs` | uploads, downloads, deletes and lists of blobs |
 //! | `buckets` | objects in buckets, and bucket settings |
 //! | `site` | buckets as static web sites, with folder listings and zip archives |
+//! | `origins` | requests for the HTTP cache, its purges and its metrics |
 //! | `auth`, `shares` | the rights that routes declare; shared links |
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the web UI |
 //! | `operations` | the labels of a request in the metrics |
-//! | `syntax` | header fields: ranges, preconditions, digests, content negotiation |
+//! | `syntax` | header fields: multipart ranges, preconditions, digests, content negotiation |
 
 mod admin;
 mod auth;
@@ -25,6 +26,7 @@ mod errors;
 mod links;
 mod messages;
 mod operations;
+mod origins;
 mod page;
 mod shares;
 mod site;
@@ -65,6 +67,7 @@ use self::buckets::keys::KeyPath;
 use self::buckets::objects;
 pub use self::messages::describe as describe_message;
 pub use self::operations::note_kind;
+pub use self::origins::serve_origin;
 pub use self::site::Site;
 
 /// Tells when the node's certificate for clients expires; `None` if the node is not meant to have one.
@@ -106,8 +109,9 @@ const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 /// Shown to a client that asks for a path or a method that does not exist.
 const HINT: &str = "To upload, use PUT /NAME, PUT /BUCKET/KEY or POST /blobs. See /openapi.json for all paths.";
 
-/// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], the
-/// [`State`] and [`endpoints::Ready`] to its data, and [`problem::not_found`] as its default service.
+/// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], a
+/// [`gossip_cdn_cache::Worker`], the [`State`] and [`endpoints::Ready`] to its data, and [`problem::not_found`] as its
+/// default service.
 pub fn configure(config: &mut ServiceConfig) {
     let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
     mount(&mut routes);
@@ -145,6 +149,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(assets::asset);
     routes.add(status::status);
     routes.add(scrub::scrub);
+    routes.add(origins::purge);
     routes.add(placement::placement);
     routes.add(placement::change_placement);
     routes.add(health::health);

@@ -5,4 +5,3 @@ pub(crate) mod byteranges;
 pub(crate) mod conditional;
 pub(crate) mod digests;
 pub(crate) mod disposition;
-pub(crate) mod range;

@@ -9,8 +9,8 @@
 //! 4. A peer counts as alive only if the peer itself responds. A response from a proxy, or from another server at the
 //!    peer's address, does not count.
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called over plain HTTP.
-//! 6. Pins and read barriers have a pool of connections each. Their number follows the load of the clients, so if a peer
-//!    hangs, they could otherwise use up the connections that votes and probes need.
+//! 6. Pins, read barriers and the HTTP cache have a pool of connections each. Their number follows the load of the
+//!    clients, so if a peer hangs, they could otherwise use up the connections that votes and probes need.
 //! 7. A callback tests the direct path as it is now, so it uses neither a relay nor a pooled connection.
 
 mod clients;
@@ -81,6 +81,7 @@ pub struct Peers {
     nodes: Rc<Clients>,
     pins: Rc<Clients>,
     barriers: Rc<Clients>,
+    homes: Rc<Clients>,
     callbacks: Rc<Clients>,
     bootstraps: Client,
 }
@@ -88,9 +89,11 @@ pub struct Peers {
 impl Peers {
     /// Call and use this on a thread with a local task set: an arbiter.
     pub fn new(own: &OwnKey, routes: Routes) -> Self {
-        let [nodes, pins, barriers] = [MOST, MOST_FOR_CLIENTS, MOST_FOR_CLIENTS].map(|most| Clients::new(own, routes.clone(), most));
+        // A cached download keeps its connection for as long as its client reads, so only the clients bound their number.
+        let limits = [MOST, MOST_FOR_CLIENTS, MOST_FOR_CLIENTS, usize::from(u16::MAX)];
+        let [nodes, pins, barriers, homes] = limits.map(|most| Clients::new(own, routes.clone(), most));
         let callbacks = Clients::new(own, Routes::default(), MOST);
-        Self { nodes, pins, barriers, callbacks, bootstraps: built(Connector::new(), MOST) }
+        Self { nodes, pins, barriers, homes, callbacks, bootstraps: built(Connector::new(), MOST) }
     }
 
     /// Posts a request to a node.
@@ -142,6 +145,11 @@ impl Peers {
         let mut request = self.nodes.to(to).request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"));
         request.headers_mut().remove(EXPECT);
         request
+    }
+
+    /// A request of the HTTP cache for a path at another node.
+    pub fn of_cache(&self, method: Method, from: NodeId, to: &Target, path: &str) -> ClientRequest {
+        self.homes.request(method, from, to, path).no_decompress()
     }
 
     /// Whether a node answers, and is neither about to stop nor catching up after its start.

@@ -6,6 +6,7 @@ use gossip_cdn_protocol::model::admission::NotAdmitted;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::cache::CacheResponse;
 use crate::readiness::Unreadiness;
 
 /// The status of a node.
@@ -71,6 +72,8 @@ pub struct StatusResponse {
     /// For each bootstrap node, whether the last attempt to register with it succeeded. The value is null until the
     /// first attempt has finished.
     pub bootstraps: BTreeMap<String, Option<bool>>,
+    /// The HTTP cache in front of the origins.
+    pub cache: CacheResponse,
     /// The number of uploads in progress.
     pub uploads: usize,
     /// Whether this node's message log has caught up with a majority of the voting nodes.

@@ -6,7 +6,7 @@
 //! 3. The APIs add what they learn about a request to its [`Details`]. The `log` module writes them, and
 //!    [`metrics`] counts the request.
 //! 4. If a `GET` request that accepts `text/html` fails, as when a user opens a link, the error is an HTML page. Other
-//!    requests get JSON. No error response is cacheable.
+//!    requests get JSON. No error response is cacheable, unless it is [`Proxied`].
 
 mod log;
 pub mod metrics;
@@ -43,6 +43,10 @@ const MAX_ID: usize = 64;
 /// In the extensions of an answer: its header names stay in lower case. S3 clients read names of metadata from them.
 #[derive(Debug)]
 pub struct LowercaseHeaders;
+
+/// In the extensions of an answer: it comes from an origin, so it stays as it is even if its status is that of an error.
+#[derive(Debug)]
+pub struct Proxied;
 
 /// Where a request comes from, as far as this is known before it is authenticated.
 #[derive(Debug, Clone, Copy)]
@@ -167,7 +171,7 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     if let Some(Ok(id)) = details.id.map(HeaderValue::try_from) {
         answer.headers_mut().insert(HEADER, id);
     }
-    if status >= 400 {
+    if status >= 400 && !answer.response().extensions().contains::<Proxied>() {
         // A cache may keep a 404 without this header, and the blob may be here a moment later.
         answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
@@ -188,7 +192,7 @@ fn sized(size: BodySize) -> Option<u64> {
 /// If an answer is an error, replaces its body with a problem that has the request's id. A handler's own text stays.
 fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, details: &mut Details) -> ServiceResponse<EitherBody<B, BoxBody>> {
     let status = answer.status();
-    if !status.is_client_error() && !status.is_server_error() {
+    if !status.is_client_error() && !status.is_server_error() || answer.response().extensions().contains::<Proxied>() {
         return answer.map_into_left_body();
     }
     let problem = match answer.response().error() {

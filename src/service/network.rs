@@ -47,6 +47,24 @@ impl Service {
         Ok(targets.await?)
     }
 
+    /// The other nodes of this node's owner that are not forgotten, each with its state.
+    pub async fn own_members(&self) -> Result<Vec<(NodeId, MemberState, Target)>, Error> {
+        let members = self.driver.look(|node, _| {
+            let members = node.membership();
+            let own = members.others().map(|(member, _)| member).filter(|member| members.is_own(member.id) && !member.is_expelled());
+            own.filter(|member| member.state != MemberState::Forgotten).map(|member| (member.id, member.state, member.target())).collect()
+        });
+        Ok(members.await?)
+    }
+
+    /// The node that has connected with that key, if it belongs to this node's owner.
+    pub async fn own_caller(&self, key: NodeId) -> Result<Option<Target>, Error> {
+        let target = self.driver.look(move |node, _| {
+            node.member_with(key).ok().filter(|id| node.membership().is_own(*id)).and_then(|id| node.membership().target(id))
+        });
+        Ok(target.await?)
+    }
+
     /// Another live node of this node's owner that has the payload of a blob's winner.
     pub async fn own_holder(&self, blob: BlobId) -> Result<Option<(NodeId, Target)>, Error> {
         for holder in self.driver.holders(blob).await?.into_iter().flat_map(|found| found.holders) {

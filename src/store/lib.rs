@@ -108,7 +108,7 @@ use redb::Error;
 pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
 use serde::{Deserialize, Serialize};
-pub use space::Booking;
+pub use space::{Booking, HttpCache};
 use tokio::sync::{Semaphore, watch};
 pub use upload::{Stored, Upload};
 use view::{Memtables, View};

@@ -10,11 +10,12 @@
 //!    tier](crate::remote)). It does not evict them if the node has lost ownership of its prefix in that store, because
 //!    a local file may then be the only copy.
 //! 5. Without a limit, the node's space is what its payloads use plus what is free for more.
+//! 6. The [`HttpCache`] counts as cache too. If both caches want more than there is, each gets half.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::keeping::Space;
@@ -32,6 +33,15 @@ const CACHE_MARGIN: u64 = 256 << 20;
 const STEADY: u64 = 8;
 /// How many payloads are remembered as read.
 const REMEMBERED: usize = 65_536;
+
+/// The files of the cache in front of origins, which share the space with the payloads.
+pub trait HttpCache: Send + Sync {
+    /// Their size in bytes.
+    fn bytes(&self) -> u64;
+
+    /// Deletes files until at most that many bytes are left. It may block.
+    fn shrink_to(&self, bytes: u64);
+}
 
 /// The bytes that are on their way to the disk.
 #[derive(Default)]
@@ -52,13 +62,18 @@ pub(crate) struct SpaceState {
     pub(crate) read: Cache<ContentHash, ()>,
     /// The hand of the clock: the search for cache to remove continues after this hash.
     pub(crate) hand: Mutex<[u8; 32]>,
+    http_cache: OnceLock<Arc<dyn HttpCache>>,
 }
 
 impl SpaceState {
     /// `offered` is the space in the node's last offer, or 0.
     pub(crate) fn new(offered: u64) -> Self {
-        let (booked, hand) = Default::default();
-        Self { booked, derived: offered.into(), has_cache: false.into(), read: Cache::new(REMEMBERED), hand }
+        let (booked, hand, http_cache) = Default::default();
+        Self { booked, derived: offered.into(), has_cache: false.into(), read: Cache::new(REMEMBERED), hand, http_cache }
+    }
+
+    fn http_cache_bytes(&self) -> u64 {
+        self.http_cache.get().map_or(0, |cache| cache.bytes())
     }
 
     /// The space of a node without a limit, on a disk that could hold `possible` bytes of its payloads.
@@ -153,6 +168,20 @@ impl Store {
         Ok(fits && self.shared.room_for(bytes.saturating_sub(cached + allocated))?)
     }
 
+    /// Counts the HTTP cache within the space from now on, and shrinks it when payloads need the room. Call this once.
+    pub fn share_space_with(&self, cache: Arc<dyn HttpCache>) {
+        self.shared.space.http_cache.get_or_init(|| cache);
+    }
+
+    /// The most bytes that the HTTP cache may have now. Call this before each write to it: if it has grown into the room of
+    /// cached payloads, these make way.
+    pub fn http_cache_allowance(&self) -> u64 {
+        if self.shared.space.has_cache.load(Ordering::Relaxed) && self.shared.excess() > 0 {
+            self.shared.queue.wake();
+        }
+        self.shared.http_cache_allowance()
+    }
+
     /// Whether a payload of that size is worth its place in the cache: it takes at most half of it.
     pub fn may_cache(&self, size: u64) -> bool {
         let (twice, (_, cached)) = (size.saturating_mul(2), self.shared.kept_and_cached());
@@ -173,7 +202,7 @@ impl Shared {
         let remote = usage.remote.unwrap_or_default();
         let spare = if self.may_shed() { remote.spare_bytes } else { 0 };
         let (here, loose) = ((usage.payload_bytes + remote.spare_bytes).saturating_sub(remote.bytes), usage.cached_bytes + spare);
-        (here.saturating_sub(loose) + parts, loose)
+        (here.saturating_sub(loose) + parts, loose + self.space.http_cache_bytes())
     }
 
     fn book(&self, booked: &mut Booked, bytes: u64) -> io::Result<()> {
@@ -200,15 +229,33 @@ impl Shared {
 
     /// How many bytes of cache have to go.
     pub(crate) fn excess(&self) -> u64 {
-        if !self.space.has_cache.load(Ordering::Relaxed) {
+        if !self.space.has_cache.load(Ordering::Relaxed) && self.space.http_cache_bytes() == 0 {
             return 0;
         }
+        let (cached, allowed) = self.cached_and_allowed();
+        cached.saturating_sub(allowed)
+    }
+
+    /// The bytes of both caches, and how many they may have together.
+    fn cached_and_allowed(&self) -> (u64, u64) {
         let booked = self.space.booked.lock().bytes;
         let (kept, cached) = self.kept_and_cached();
-        let of_space = self.options.space.map_or(0, |space| (kept + cached + booked).saturating_sub(space));
-        let of_disk =
-            self.disk().map_or(0, |disk| disk.closed_to_payloads().saturating_add(CACHE_MARGIN + booked).saturating_sub(disk.free));
-        of_space.max(of_disk).min(cached)
+        let by_space = self.options.space.map_or(u64::MAX, |space| space.saturating_sub(kept + booked));
+        let by_disk = |disk: Disk| (cached + disk.free).saturating_sub(disk.closed_to_payloads().saturating_add(CACHE_MARGIN + booked));
+        (cached, by_space.min(self.disk().map_or(cached, by_disk)))
+    }
+
+    fn http_cache_allowance(&self) -> u64 {
+        let (cached, allowed) = self.cached_and_allowed();
+        allowed.saturating_sub(cached.saturating_sub(self.space.http_cache_bytes())).max(allowed / 2)
+    }
+
+    /// Shrinks the HTTP cache to its allowance, and returns how many bytes of cached payloads still have to go.
+    pub(crate) fn excess_of_payloads(&self) -> u64 {
+        if let Some(cache) = self.space.http_cache.get().filter(|cache| cache.bytes() > 0) {
+            cache.shrink_to(self.http_cache_allowance());
+        }
+        self.excess()
     }
 
     /// Waits until the writer has removed the excess, or finds that writes pin the rest of the cache.

@@ -9,6 +9,7 @@
 
 mod access;
 mod api;
+mod cache;
 mod commands;
 mod monitoring;
 mod replication;

@@ -7,7 +7,7 @@ use clap::Args;
 use gossip_cdn_server::logging::LogFormat;
 
 use super::root_key::KeyVariables;
-use super::{ConfigError, NodeConfig};
+use super::{ConfigError, NodeConfig, origins};
 
 /// The configuration of a demo: the flags of `gossip-cdn demo`. The environment variables are for a node and do not
 /// apply.
@@ -22,6 +22,9 @@ pub struct DemoConfig {
     /// Data folder for all nodes; reuse it to resume an earlier demo
     #[arg(long, value_name = "DIR", default_value = "gossip-cdn-data")]
     pub data: PathBuf,
+    /// Also be a cache in front of the web server at this base URL, under the host name cache.localhost
+    #[arg(long, value_name = "URL", value_parser = origins::base_url)]
+    pub origin: Option<String>,
     /// Format of the log on standard error
     #[arg(long, value_name = "FORMAT", default_value = "pretty")]
     pub log_format: LogFormat,
@@ -31,6 +34,9 @@ pub struct DemoConfig {
 }
 
 impl DemoConfig {
+    /// The host name for `--origin`. Browsers and curl resolve it to this machine.
+    pub const CACHED_NAME: &str = "cache.localhost";
+
     /// Checks what a range alone cannot express.
     pub fn check(&self) -> Result<(), ConfigError> {
         let Self { nodes, base_port, .. } = self;
@@ -56,6 +62,7 @@ impl DemoConfig {
             bootstrap_unsaid: false,
             // One node founds the message history. After a restart the nodes continue it.
             found: number == 1,
+            origins: self.origin.iter().map(|url| (Self::CACHED_NAME.to_owned(), url.clone())).collect(),
             buckets: vec!["demo".into()],
             warnings: ignored.iter().filter(|_| number == 1).map(|names| format!("the demo is always open, and ignores {names}")).collect(),
             // All of them share one machine.
@@ -82,7 +89,14 @@ mod tests {
 
     #[test]
     fn a_demo_has_its_ports_in_a_row() {
-        let demo = |base_port| DemoConfig { nodes: 2, base_port, data: "d".into(), log_format: LogFormat::Pretty, log: "warn".into() };
+        let demo = |base_port| DemoConfig {
+            nodes: 2,
+            base_port,
+            data: "d".into(),
+            origin: None,
+            log_format: LogFormat::Pretty,
+            log: "warn".into(),
+        };
         let nodes: Vec<_> = demo(7700).nodes(([127, 0, 0, 1], 7700).into()).collect();
         assert_eq!(nodes.iter().map(|node| node.listen.unwrap().port()).collect::<Vec<_>>(), [7701, 7702]);
         assert_eq!(nodes[1].data.as_deref(), Some(Path::new("d/node-2")));

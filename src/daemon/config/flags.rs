@@ -95,6 +95,10 @@ pub struct NodeArgs {
     /// any name. With =BUCKET, the name serves only that bucket, as a website. May be given several times
     #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
     pub(super) host: Vec<String>,
+    /// Serve this host name as a cache in front of another web server, such as www.example.org=http://10.0.0.5:8080.
+    /// Use the same on all nodes; may be given several times. In the configuration file, changes need no restart
+    #[arg(long, value_name = "NAME=URL", env = "GOSSIP_CDN_ORIGIN", value_delimiter = ',')]
+    pub(super) origin: Vec<String>,
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',')]
     pub(super) allow_origin: Vec<String>,
@@ -187,8 +191,8 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SCRUB_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_rate: Option<Size>,
-    /// Memory for the database's page cache; an additional 50 % of this amount caches frequently read files [default:
-    /// 64MiB]
+    /// Memory for the database's page cache; an additional 50 % of this amount caches frequently read files, and as much
+    /// caches responses of origins [default: 64MiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CACHE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) cache: Option<Size>,

@@ -31,18 +31,24 @@ pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String,
     Ok((hosts, sites))
 }
 
-/// Refuses to give a bucket a name under which clients or other nodes expect the node.
+/// Refuses to give a bucket or an origin a name under which clients or other nodes expect the node, or both the same.
 pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
     let addressed = config.advertise.iter().chain(&config.public_url).filter_map(|url| host_of(url));
     let own: Vec<_> = addressed.chain(config.hosts.clone()).map(|name| normal(&name)).collect();
-    match config.sites.keys().find(|name| own.contains(name) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok()) {
+    let is_own = |name: &&String| own.contains(name) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok();
+    if let Some(name) = config.sites.keys().find(is_own) {
+        return Err(ConfigError(format!(
+            "--host: {name} is already used for the node's own API; use a different host name for the bucket"
+        )));
+    }
+    match config.origins.keys().find(|name| is_own(name) || config.sites.contains_key(*name)) {
         Some(name) => {
-            Err(ConfigError(format!("--host: {name} is already used for the node's own API; use a different host name for the bucket")))
+            Err(ConfigError(format!("--origin: {name} is already used for the node's own API or a bucket; use a different host name")))
         }
         None => Ok(()),
     }
 }
 
-fn normal(name: &str) -> String {
+pub(super) fn normal(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }

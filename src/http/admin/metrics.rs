@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::{MemberState, NodeId, Store as _, wire};
@@ -42,6 +43,7 @@ pub(crate) async fn metrics(
     ready: Data<Ready>,
     service: Data<Service>,
     state: Data<State>,
+    worker: Data<Worker>,
 ) -> Result<HttpResponse, HttpError> {
     let status = service.driver.status().await?;
     let placement = service.driver.placement().await?;
@@ -53,6 +55,7 @@ pub(crate) async fn metrics(
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
     disk(&mut registry, &service);
+    crate::origins::register(&mut registry, &worker.cache.describe());
     members(&mut registry, &status, &service.driver.members().await?);
     pools(&mut registry, &service, &state);
     gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
@@ -200,7 +203,7 @@ fn history(registry: &mut Registry, history: &HistoryStatus) {
     register_gauges(registry, &shown);
 }
 
-fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
+pub(crate) fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
     for &(name, help, value) in gauges {
         let gauge = Gauge::<u64, AtomicU64>::default();
         gauge.set(value);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
@@ -127,7 +128,13 @@ pub(crate) async fn status(
     service: Data<Service>,
     ready: Data<Ready>,
     state: Data<State>,
+    worker: Data<Worker>,
 ) -> Result<HttpResponse, HttpError> {
+    let mut cache = worker.cache.describe();
+    if may_read.is_err() {
+        // The addresses of the origins are not for the nodes of other owners.
+        cache.origins.clear();
+    }
     // Other members may read the status too. They authenticate with their node keys.
     match (may_read, gossip::caller_of(&request)) {
         (Err(_), Some(node)) if service.driver.admits(node).await? => auth::allow(&request, Exposure::Private),
@@ -167,6 +174,7 @@ pub(crate) async fn status(
         live_members: told.live_members,
         local_health: told.local_health,
         bootstraps: told.bootstraps,
+        cache,
         uploads: service.blobs.uploads_running(),
         synchronised: told.history.synchronised,
         transaction: transaction(&told.history),

@@ -24,6 +24,7 @@ use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
 use gossip_cdn_schema::links::{is_payload, link};
+use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
 use gossip_cdn_service::blobs::Opened;
@@ -39,7 +40,6 @@ use crate::auth::{freshness, link_query, principal};
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
 use crate::errors::{HttpError, other_name};
 use crate::syntax::byteranges::Framing;
-use crate::syntax::range::{Selection, select};
 use crate::syntax::{accept, conditional, digests};
 
 /// The bytes were here.

@@ -89,7 +89,7 @@ impl Blobs {
 impl Opened {
     /// A payload that is passed on from other nodes.
     pub(crate) fn elsewhere(reader: RemoteReader) -> Self {
-        Self { source: Source::Elsewhere(reader), is_hit: false }
+        Self { source: Source::Elsewhere(Box::new(reader)), is_hit: false }
     }
 
     pub(crate) fn into_miss(self) -> Self {

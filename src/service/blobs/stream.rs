@@ -62,7 +62,7 @@ pub(super) enum Source {
     /// They are arriving from another node, and can be read once they are verified.
     Arriving(Arriving),
     /// They are at other nodes, and are not stored here.
-    Elsewhere(RemoteReader),
+    Elsewhere(Box<RemoteReader>),
 }
 
 impl Source {

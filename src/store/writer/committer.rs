@@ -170,7 +170,7 @@ impl Committer {
                 Request::Payload(..) | Request::Reopen(_) | Request::Checkpoint(_) | Request::Evict(_) | Request::Wake => (),
             }
         }
-        changes.evict(self.shared.excess(), &self.shared)?;
+        changes.evict(self.shared.excess_of_payloads(), &self.shared)?;
         // An incarnation that was raised before belongs to the old key.
         if let Some(secret) = key {
             let node_credentials = self.shared.identity.lock().node_credentials.clone();

@@ -61,6 +61,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/owners/{name}/expel"),
     ("post", "/-/buckets/{bucket}/restore"),
     ("post", "/-/placement"),
+    ("post", "/-/purges"),
     ("post", "/-/recover"),
     ("post", "/-/salvage/{id}"),
     ("post", "/-/versions/{bucket}"),

@@ -2,7 +2,7 @@
 //!
 //! 1. A header that cannot be parsed as byte ranges is ignored: the response is the whole payload.
 //! 2. Ranges that overlap or touch are merged, so that no byte is sent twice. If the header has more than
-//!    [`MAX_RANGES`] ranges, the response is the whole payload.
+//!    `MAX_RANGES` ranges, the response is the whole payload.
 //! 3. A number that is too large does not overflow: it is treated as the maximum value.
 
 use std::ops::Range;
@@ -12,7 +12,7 @@ const MAX_RANGES: usize = 16;
 
 /// What a `Range` header selects of a payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Selection {
+pub enum Selection {
     /// The whole payload: 200.
     Whole,
     /// These bytes, never empty: 206.
@@ -24,7 +24,7 @@ pub(crate) enum Selection {
 }
 
 /// Reads a `Range` header for a payload of `size` bytes.
-pub(crate) fn select(header: &str, size: u64) -> Selection {
+pub fn select(header: &str, size: u64) -> Selection {
     let Some((unit, ranges)) = header.split_once('=') else { return Selection::Whole };
     if !unit.eq_ignore_ascii_case("bytes") {
         return Selection::Whole;

@@ -1,0 +1,232 @@
+//! Fetches a URL from its home or its origin, and stores the response if the rules allow it.
+//!
+//! 1. A large body with a strong validator is *resumable*: its entry is stored at once, and its slices as they arrive.
+//!    Any other entry is stored only after its whole body.
+//! 2. A request for a range asks for the slices that the range touches.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::http::header::{self, HeaderValue};
+use actix_web::http::{Method, StatusCode};
+use gossip_cdn_protocol::model::purge::PurgeTarget;
+use gossip_cdn_server::clock::random_bytes;
+use tokio::sync::oneshot;
+
+use crate::entries::{Body, Entry, MAX_INLINE, Slices};
+use crate::fill::{Feeder, Follower, Next};
+use crate::flights::{Landing, Lead};
+use crate::id::Id;
+use crate::origins::Lane;
+use crate::request::Request;
+use crate::rules::{Head, conditions, storing};
+use crate::status::{Failure, Status};
+use crate::upstream::{Chunks, Response};
+
+/// The most slashes in a path that is stored. Each is a prefix that a purge can name.
+const MAX_DEPTH: usize = 64;
+/// With less room than this, in bytes, a body that could not be fetched again is not worth the attempt.
+const MIN_ROOM: u64 = 4 << 20;
+
+/// One request to the home or the origin.
+pub(crate) struct Fetch {
+    pub(crate) request: Rc<Request>,
+    pub(crate) lead: Lead,
+    /// Whether it goes to the origin with the client's own method, conditions and range.
+    pub(crate) is_direct: bool,
+    /// The entry to revalidate.
+    pub(crate) old: Option<Arc<Entry>>,
+    /// Whether a stale entry replaces an error of the origin.
+    pub(crate) has_fallback: bool,
+}
+
+/// What a fetch brings for the request that began it.
+pub(crate) enum Fetched {
+    Entry(Arc<Entry>, Option<Follower>, Status),
+    NotStored(Box<Response>),
+}
+
+impl Fetch {
+    /// Gives the result to the request that began the fetch. If its client leaves, the fetch goes on while others wait.
+    pub(crate) async fn run_while_awaited(self, mut leader: oneshot::Sender<Result<Fetched, Failure>>) {
+        let flight = Arc::clone(&self.lead.flight);
+        let deserted = async {
+            leader.closed().await;
+            flight.deserted().await;
+        };
+        tokio::select! {
+            fetched = Box::pin(self.run()) => drop(leader.send(fetched)),
+            () = deserted => {}
+        }
+    }
+
+    /// Returns when the headers of the response have arrived.
+    async fn run(mut self) -> Result<Fetched, Failure> {
+        let mut response = self.send().await;
+        let is_about_another = |Response { head, .. }: &Response, old: &Entry| {
+            head.status == StatusCode::NOT_MODIFIED && !conditions::confirms(head, &old.head)
+        };
+        if self.old.take_if(|old| response.as_ref().is_ok_and(|response| is_about_another(response, old))).is_some() {
+            response = self.send().await;
+        }
+        let response = match response {
+            Ok(response) if response.head.is_server_error() && self.has_fallback => return Err(self.fail(Failure::ServerError)),
+            Ok(response) => response,
+            Err(failure) => return Err(self.fail(failure)),
+        };
+        match self.old.clone().filter(|_| response.head.status == StatusCode::NOT_MODIFIED) {
+            Some(old) => Ok(self.refresh(&old, &response.head).await),
+            None => self.receive(response).await,
+        }
+    }
+
+    /// Revalidates an entry without a client. A body that is stored only as a whole is read to its end.
+    pub(crate) async fn run_in_background(self) {
+        let entries = Arc::clone(&self.request.cache().entries);
+        let Ok(Fetched::Entry(entry, Some(mut follower), _)) = self.run().await else { return };
+        let (mut position, limit) =
+            (0, if entry.slices().is_some_and(|slices| slices.validator.is_none()) { entries.allowance() / 4 } else { 0 });
+        while position < limit {
+            let Next::Bytes(bytes) = follower.read(position).await else { return };
+            position += bytes.len() as u64;
+        }
+    }
+
+    async fn send(&self) -> Result<Response, Failure> {
+        let request = &self.request;
+        if self.is_direct {
+            return request.ask_origin(Lane::Passing, &request.method, &request.headers).await;
+        }
+        let mut headers = conditions::unconditional(&request.headers);
+        self.old.iter().for_each(|old| conditions::add_validators(&mut headers, &old.head));
+        if let Some(Ok(range)) = conditions::widened_range(&request.headers).map(HeaderValue::try_from) {
+            headers.insert(header::RANGE, range);
+        }
+        match request.ask_home(&headers).await {
+            Some(answer) => answer,
+            None => request.ask_origin(Lane::Caching, &Method::GET, &headers).await,
+        }
+    }
+
+    fn fail(self, failure: Failure) -> Failure {
+        if failure == Failure::NotShared {
+            self.request.cache().flights.on_unstorable(self.request.kind(), self.request.now());
+        }
+        self.lead.land(Landing::Failed(failure));
+        failure
+    }
+
+    /// The origin has confirmed the old entry.
+    async fn refresh(self, old: &Entry, confirmation: &Head) -> Fetched {
+        let entry = Arc::new(self.entry(old.head.refreshed_by(confirmation), old.body.clone()));
+        if storing::may_store(&entry.head, &self.request.headers) {
+            self.save(&entry).await;
+            self.lead.land(Landing::Stored(Arc::clone(&entry), None));
+        } else {
+            self.on_unstorable(&entry.head).await;
+        }
+        Fetched::Entry(entry, None, Status::REVALIDATED)
+    }
+
+    async fn receive(self, response: Response) -> Result<Fetched, Failure> {
+        let is_part = response.head.status == StatusCode::PARTIAL_CONTENT;
+        let Some((head, range, slices)) = self.plan(&response) else {
+            self.on_unstorable(&response.head).await;
+            // The client has asked for other bytes than these.
+            return if is_part && !self.is_direct { Err(self.fail(Failure::NotShared)) } else { Ok(Fetched::NotStored(response.into())) };
+        };
+        let (cache, is_resumable) = (self.request.cache(), slices.validator.is_some());
+        cache.flights.on_stored(self.request.kind());
+        if slices.length == Some(0) {
+            let entry = Arc::new(self.entry(head, Body::Inline(Default::default())));
+            self.save(&entry).await;
+            self.lead.land(Landing::Stored(Arc::clone(&entry), None));
+            return Ok(Fetched::Entry(entry, None, Status::STORED));
+        }
+        let feeder = cache.fills.begin(slices.id, range);
+        let (follower, entry) = (feeder.fill.follow(), Arc::new(self.entry(head, Body::Sliced(slices))));
+        if is_resumable {
+            self.save(&entry).await;
+        }
+        if feeder.is_storing() {
+            self.lead.land(Landing::Stored(Arc::clone(&entry), Some(Arc::clone(&feeder.fill))));
+        } else {
+            self.lead.land(Landing::NotStored);
+        }
+        actix_rt::spawn(Box::pin(self.fill(Arc::clone(&entry), feeder, response.body)));
+        Ok(Fetched::Entry(entry, Some(follower), Status::STORED))
+    }
+
+    /// The head of the whole response, the bytes of it that are coming, and how they are stored. `None` if they are not.
+    fn plan(&self, Response { head, length, .. }: &Response) -> Option<(Head, Range<u64>, Slices)> {
+        let (request, mut head, mut length, mut range) = (&self.request, head.clone(), *length, 0..length.unwrap_or(u64::MAX));
+        if head.status == StatusCode::PARTIAL_CONTENT {
+            (range, length) = conditions::content_range(&head).map(|(range, length)| (range, Some(length)))?;
+            head = conditions::whole(&head);
+        }
+        let is_get = !self.is_direct || request.method == Method::GET;
+        if !is_get || !storing::may_store(&head, &request.headers) || request.path.matches('/').count() > MAX_DEPTH {
+            return None;
+        }
+        let is_large = head.status == StatusCode::OK && length.is_some_and(|length| length > MAX_INLINE);
+        let Some(validator) = conditions::range_validator(&head).filter(|_| is_large).map(str::to_owned) else {
+            let (is_whole, room) = (range == (0..length.unwrap_or(u64::MAX)), request.cache().entries.allowance());
+            let fits = length.is_some_and(|length| length <= MAX_INLINE) || room >= MIN_ROOM && length.unwrap_or(0) <= room / 4;
+            let slices = Slices { id: Id(u128::from_le_bytes(random_bytes().ok()?)), length, validator: None };
+            return (is_whole && fits).then_some((head, range, slices));
+        };
+        // With an id that follows from the validator, fetches of different ranges add to the same body.
+        let number = if conditions::strong_tag(&head).is_some() { 0 } else { self.lead.flight.begun.0 };
+        let variant = storing::variant(&head.headers, &request.headers);
+        let id = Id::of([&request.key.part(number).part(length?).bytes()[..], &variant.bytes(), validator.as_bytes()]);
+        Some((head, range, Slices { id, length, validator: Some(validator) }))
+    }
+
+    /// Receives the body, and stores the entry afterwards unless it is resumable.
+    async fn fill(self, entry: Arc<Entry>, mut feeder: Feeder, body: Chunks) {
+        let (entries, start) = (&self.request.cache().entries, feeder.received);
+        let end = feeder.receive(entries, body, start).await;
+        let is_at_end = end.is_ok() && entry.length().is_none_or(|length| length == feeder.received);
+        if let Some(slices) = entry.slices().filter(|_| is_at_end && feeder.is_storing()) {
+            let body = if slices.validator.is_none() && feeder.received <= MAX_INLINE {
+                Body::Inline(feeder.next_slice().into())
+            } else {
+                feeder.store_slice(entries).await;
+                Body::Sliced(Slices { length: Some(feeder.received), ..slices.clone() })
+            };
+            if slices.validator.is_none() {
+                self.save(&Arc::new(Entry { body, ..Entry::clone(&entry) })).await;
+            }
+        }
+        feeder.finish(end);
+    }
+
+    fn entry(&self, head: Head, body: Body) -> Entry {
+        let (request, groups) = (&self.request, storing::groups(&head.headers).unwrap_or_default());
+        let targets = request.targets().into_iter().chain(groups.iter().map(|group| PurgeTarget::group(&request.origin.name, group)));
+        let number = request.cache().purges.read().number_of_response(self.lead.flight.begun);
+        Entry { variant: storing::variant(&head.headers, &request.headers), number, targets: targets.collect(), head, body }
+    }
+
+    async fn save(&self, entry: &Arc<Entry>) {
+        let flight = Arc::clone(&self.lead.flight);
+        self.request.cache().entries.save(self.request.key, Arc::clone(entry), move || !flight.is_void()).await;
+    }
+
+    /// An error may pass, or may be one that this client has provoked. Any other response shows what the URL is now.
+    async fn on_unstorable(&self, head: &Head) {
+        let (request, cache) = (&self.request, self.request.cache());
+        // The responses to a `HEAD` and to a range that the cache would not have asked for say nothing about other requests.
+        let is_odd_part = head.status == StatusCode::PARTIAL_CONTENT && conditions::widened_range(&request.headers).is_none();
+        let is_usual = !self.is_direct || request.method == Method::GET && !is_odd_part;
+        let is_about_url = is_usual && matches!(head.status.as_u16(), 200..304 | 307 | 308 | 404 | 410);
+        if is_about_url {
+            cache.flights.on_unstorable(request.kind(), request.now());
+        }
+        if is_about_url && !storing::is_personal(&request.headers) && cache.entries.disk.contains(request.key) {
+            let headers = request.headers.clone();
+            cache.entries.remove(request.key, move |entry| entry.matches(&headers)).await;
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! A body, or a run of its slices, on its way into the cache. Readers follow it while it arrives.
+//!
+//! 1. A fill keeps pace with its fastest reader. It holds the bytes in memory until that reader has them and their
+//!    slice is on the disk, where slower readers find them.
+//! 2. When the last reader has left, it ends with the slice that it has begun, unless little is left of it.
+//! 3. Readers see the last bytes only after everything is stored. So a client's next request finds the entry.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+
+use crate::entries::Entries;
+use crate::id::Id;
+use crate::rules::conditions::SLICE;
+use crate::status::Failure;
+use crate::upstream::Chunks;
+
+/// How many bytes a fill reads ahead of its fastest reader.
+const READ_AHEAD: u64 = 256 << 10;
+/// A fill without readers goes on to its end if that is at most this many bytes away.
+const SHORT_REST: u64 = 4 << 20;
+/// The most fills that collect a slice in memory. Further bodies are passed on without being stored.
+const MAX_STORING: usize = 256;
+
+/// The fills of a node, by the ids of their bodies.
+pub(crate) struct Fills {
+    running: Mutex<HashMap<Id, Vec<Weak<Fill>>>>,
+    storing: Arc<Semaphore>,
+}
+
+pub(crate) struct Fill {
+    /// The bytes that it brings. The end is `u64::MAX` if it is unknown.
+    range: Range<u64>,
+    /// The position of the fastest reader.
+    demand: AtomicU64,
+    demand_rose: Notify,
+    /// Each reader has a receiver.
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Whether the response has begun, and has the right version.
+    is_open: bool,
+    /// The bytes in memory, by their positions.
+    chunks: BTreeMap<u64, Bytes>,
+    /// Readers may have the bytes before this position.
+    available: u64,
+    end: Option<Result<(), Failure>>,
+}
+
+/// A reader's subscription to a fill.
+pub(crate) struct Follower {
+    pub(crate) fill: Arc<Fill>,
+    progress: watch::Receiver<Progress>,
+}
+
+/// What a fill has for a reader.
+pub(crate) enum Next {
+    Bytes(Bytes),
+    /// The fill does not have these bytes in memory, or never had them.
+    Absent,
+    /// It has ended before them.
+    End(Result<(), Failure>),
+}
+
+/// The duty to feed a fill. Dropping it before [`Self::finish`] fails the fill.
+pub(crate) struct Feeder {
+    fills: Arc<Fills>,
+    pub(crate) fill: Arc<Fill>,
+    body: Id,
+    /// `None` if the slices are not stored.
+    permit: Option<OwnedSemaphorePermit>,
+    /// The position after the last byte that has arrived.
+    pub(crate) received: u64,
+    /// Where the next slice to store begins.
+    unstored: u64,
+}
+
+impl Fills {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self { running: Mutex::default(), storing: Arc::new(Semaphore::new(MAX_STORING)) })
+    }
+
+    /// Follows a fill that is about to bring the first bytes of `range`, other than `except`. If there is none, begins
+    /// one, which the caller has to feed.
+    pub(crate) fn join(self: &Arc<Self>, body: Id, range: Range<u64>, except: Option<&Arc<Fill>>) -> (Follower, Option<Feeder>) {
+        let is_near = |fill: &Arc<Fill>| {
+            let progress = fill.progress.borrow();
+            fill.range.contains(&range.start) && range.start < progress.available + 2 * SLICE && progress.end.is_none()
+        };
+        let mut running = self.running.lock();
+        let others = running.get(&body).into_iter().flatten().filter_map(Weak::upgrade);
+        match others.filter(|fill| except.is_none_or(|except| !Arc::ptr_eq(except, fill))).find(is_near) {
+            Some(fill) => (fill.follow(), None),
+            None => {
+                let feeder = self.register(&mut running, body, range);
+                (feeder.fill.follow(), Some(feeder))
+            }
+        }
+    }
+
+    /// Begins a fill for a response that has arrived.
+    pub(crate) fn begin(self: &Arc<Self>, body: Id, range: Range<u64>) -> Feeder {
+        self.register(&mut self.running.lock(), body, range)
+    }
+
+    fn register(self: &Arc<Self>, running: &mut HashMap<Id, Vec<Weak<Fill>>>, body: Id, range: Range<u64>) -> Feeder {
+        let (start, progress) = (range.start, Progress { available: range.start, ..Progress::default() });
+        let fill = Arc::new(Fill { range, demand: start.into(), demand_rose: Notify::new(), progress: watch::Sender::new(progress) });
+        running.entry(body).or_default().push(Arc::downgrade(&fill));
+        let permit = Arc::clone(&self.storing).try_acquire_owned().ok();
+        Feeder { fills: Arc::clone(self), fill, body, permit, received: start, unstored: start.next_multiple_of(SLICE) }
+    }
+}
+
+impl Fill {
+    pub(crate) fn follow(self: &Arc<Self>) -> Follower {
+        Follower { fill: Arc::clone(self), progress: self.progress.subscribe() }
+    }
+
+    /// The position of its first byte in memory; `None` if it has failed.
+    pub(crate) fn first_in_memory(&self) -> Option<u64> {
+        let progress = self.progress.borrow();
+        (!matches!(progress.end, Some(Err(_)))).then(|| progress.chunks.keys().next().map_or(progress.available, |first| *first))
+    }
+}
+
+impl Follower {
+    /// Waits until the response has begun.
+    pub(crate) async fn opened(&mut self) -> Result<(), Failure> {
+        let progress = self.progress.wait_for(|progress| progress.is_open || progress.end.is_some()).await;
+        progress.map_or(Err(Failure::Truncated), |progress| progress.end.filter(|_| !progress.is_open).unwrap_or(Ok(())))
+    }
+
+    /// Waits for the bytes at a position.
+    pub(crate) async fn read(&mut self, position: u64) -> Next {
+        if !self.fill.range.contains(&position) {
+            return Next::Absent;
+        }
+        if self.fill.demand.fetch_max(position, Ordering::Relaxed) < position {
+            self.fill.demand_rose.notify_one();
+        }
+        let Ok(progress) = self.progress.wait_for(|progress| position < progress.available || progress.end.is_some()).await else {
+            return Next::End(Err(Failure::Truncated));
+        };
+        match progress.end.filter(|_| position >= progress.available) {
+            Some(end) => Next::End(end),
+            None => progress.bytes_at(position).map_or(Next::Absent, Next::Bytes),
+        }
+    }
+}
+
+impl Progress {
+    fn bytes_at(&self, position: u64) -> Option<Bytes> {
+        let (start, chunk) = self.chunks.range(..=position).next_back()?;
+        usize::try_from(position - start).ok().filter(|offset| *offset < chunk.len()).map(|offset| chunk.slice(offset..))
+    }
+}
+
+impl Feeder {
+    /// Receives the bytes of the fill from a body that begins at `position`, and stores the complete slices.
+    pub(crate) async fn receive(&mut self, entries: &Arc<Entries>, mut chunks: Chunks, mut position: u64) -> Result<(), Failure> {
+        self.fill.progress.send_modify(|progress| progress.is_open = true);
+        let (end, mut limit) = (self.fill.range.end, None);
+        while self.received < end {
+            self.publish();
+            self.wait_for_readers(position, &mut limit).await?;
+            let Some(chunk) = chunks.next().await.transpose()? else {
+                return if end == u64::MAX { Ok(()) } else { Err(Failure::Truncated) };
+            };
+            // An origin that ignores ranges sends bytes before and after the wanted ones.
+            let offset =
+                |wanted: u64| usize::try_from(wanted.saturating_sub(position)).map_or(chunk.len(), |offset| offset.min(chunk.len()));
+            let wanted = chunk.slice(offset(self.received)..offset(end));
+            position += chunk.len() as u64;
+            let start = self.received;
+            self.received += wanted.len() as u64;
+            self.fill.progress.send_if_modified(|progress| {
+                progress.chunks.extend(Some((start, wanted)).filter(|(_, wanted)| !wanted.is_empty()));
+                false
+            });
+            while self.received >= self.unstored + SLICE {
+                self.store_slice(entries).await;
+            }
+        }
+        // Only a connection whose body was read to its end is used again.
+        if position == end {
+            chunks.next().now_or_never();
+        }
+        Ok(())
+    }
+
+    /// Stores what has arrived of the next slice. Call it only for a complete one, or for the last one of a body.
+    pub(crate) async fn store_slice(&mut self, entries: &Arc<Entries>) {
+        if self.permit.is_some() && self.unstored < self.received {
+            entries.save_slice(self.body, self.unstored, self.next_slice()).await;
+        }
+        self.unstored += SLICE;
+    }
+
+    /// What has arrived of the next slice.
+    pub(crate) fn next_slice(&self) -> Vec<u8> {
+        let (progress, end) = (self.fill.progress.borrow(), self.received.min(self.unstored + SLICE));
+        let length = usize::try_from(end.saturating_sub(self.unstored)).unwrap_or_default();
+        let mut slice = Vec::with_capacity(length);
+        while let Some(chunk) = progress.bytes_at(self.unstored + slice.len() as u64).filter(|_| slice.len() < length) {
+            slice.extend_from_slice(&chunk[..chunk.len().min(length - slice.len())]);
+        }
+        slice
+    }
+
+    /// Whether it has kept every byte, in memory or on the disk.
+    pub(crate) fn is_storing(&self) -> bool {
+        self.permit.is_some()
+    }
+
+    /// Lets the readers have the rest, and tells them how the fill has ended.
+    pub(crate) fn finish(self, end: Result<(), Failure>) {
+        self.fill.progress.send_modify(|progress| (progress.available, progress.end) = (self.received, Some(end)));
+    }
+
+    /// Lets the readers have what has arrived, and drops what nobody needs from memory any more.
+    fn publish(&self) {
+        let needed = self.fill.demand.load(Ordering::Relaxed).min(if self.is_storing() { self.unstored } else { u64::MAX });
+        self.fill.progress.send_modify(|progress| {
+            progress.available = self.received;
+            while let Some(first) = progress.chunks.first_entry().filter(|first| first.key() + first.get().len() as u64 <= needed) {
+                first.remove();
+            }
+        });
+    }
+
+    /// Waits until a reader needs more. Without readers, fails when the body has reached `limit`, which it sets.
+    async fn wait_for_readers(&self, position: u64, limit: &mut Option<u64>) -> Result<(), Failure> {
+        while self.has_readers() {
+            *limit = None;
+            if self.received < self.fill.demand.load(Ordering::Relaxed) + READ_AHEAD {
+                return Ok(());
+            }
+            tokio::select! {
+                () = self.fill.demand_rose.notified() => {}
+                () = self.fill.progress.closed() => {}
+            }
+        }
+        let end = self.fill.range.end;
+        let limit = *limit.get_or_insert(if end.saturating_sub(position) <= SHORT_REST { end } else { (position / SLICE + 1) * SLICE });
+        if self.is_storing() && position < limit { Ok(()) } else { Err(Failure::Truncated) }
+    }
+
+    pub(crate) fn has_readers(&self) -> bool {
+        self.fill.progress.receiver_count() > 0
+    }
+}
+
+impl Drop for Feeder {
+    fn drop(&mut self) {
+        self.fill.progress.send_modify(|progress| progress.end = progress.end.or(Some(Err(Failure::Truncated))));
+        let mut running = self.fills.running.lock();
+        running.entry(self.body).and_modify(|all| all.retain(|fill| fill.as_ptr() != Arc::as_ptr(&self.fill)));
+        if running.get(&self.body).is_some_and(Vec::is_empty) {
+            running.remove(&self.body);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The HTTP cache: all nodes of an owner are one shared cache in front of other web servers, the *origins* (proposal
+//! 0049).
+//!
+//! ```text
+//! client --> any node --miss--> the URL's home --miss--> origin
+//!            entries            entries
+//! ```
+//!
+//! Only a node's own configuration names an origin: never a record, a request or another node.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `rules` | the rules of HTTP caching, without I/O |
+//! | `request`, `lookup`, `reply`, `bypass` | the way of a request: its key, where its response comes from, and its form |
+//! | `flights`, `fetch` | sharing a fetch among requests; storing its response |
+//! | `fill`, `reader` | following a body while it arrives; fetching missing slices |
+//! | `homes`, `upstream`, `origins` | requests to other nodes and to origins; the limits and counters of an origin |
+//! | `entries`, `disk`, `id` | what is stored, and its eviction |
+//! | `purges` | spreading and saving purges |
+//! | `status` | `Cache-Status`, and errors |
+
+mod bypass;
+mod disk;
+mod entries;
+mod fetch;
+mod fill;
+mod flights;
+mod homes;
+mod id;
+mod lookup;
+mod origins;
+mod purges;
+mod reader;
+mod reply;
+mod request;
+mod rules;
+mod status;
+mod upstream;
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use actix_web::body::{BodySize, MessageBody as _};
+use actix_web::http::header::{self, HeaderValue};
+use actix_web::http::{ConnectionType, Method, StatusCode, Version};
+use actix_web::web::{Data, Payload};
+use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_protocol::NodeId;
+use gossip_cdn_runtime::gossip;
+use gossip_cdn_schema::cache::CacheResponse;
+use gossip_cdn_server::guard::host_name;
+use gossip_cdn_server::pool::Client;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request::{identify, sender_of};
+use gossip_cdn_server::transport::Encrypted;
+use gossip_cdn_service::Service;
+use gossip_cdn_store::{HttpCache as _, Store};
+use parking_lot::RwLock;
+use tokio::sync::watch;
+
+use self::disk::Disk;
+use self::entries::Entries;
+use self::fill::Fills;
+use self::flights::Flights;
+use self::id::Id;
+pub use self::origins::Origin;
+use self::origins::Origins;
+use self::purges::PurgeLog;
+use self::request::{Request, Sender};
+use self::rules::{conditions, forwarding};
+use self::status::{Outcome, Status};
+use self::upstream::OriginClient;
+
+/// The cache of a node, which all its workers share.
+pub struct Cache {
+    origins: RwLock<Origins>,
+    /// Lets a node without origins skip the lock.
+    has_origins: AtomicBool,
+    /// Signals the first origin.
+    is_in_use: watch::Sender<bool>,
+    entries: Arc<Entries>,
+    purges: PurgeLog,
+    flights: Arc<Flights>,
+    fills: Arc<Fills>,
+}
+
+/// The cache, with the connections of one thread.
+pub struct Worker {
+    /// The cache.
+    pub cache: Arc<Cache>,
+    service: Data<Service>,
+    client: LazyCell<OriginClient>,
+}
+
+impl Cache {
+    /// Opens the cache in a folder, which is created when it is first needed. It has no origins yet. `memory` is the
+    /// room for popular responses, in bytes. This blocks while it reads the index.
+    pub fn open(folder: &Path, store: &Store, memory: usize) -> io::Result<Arc<Self>> {
+        let purges = PurgeLog::open(folder, store.identity().id)?;
+        let entries = Entries::new(Disk::open(folder.to_owned()), store.clone(), memory);
+        let (origins, has_origins, is_in_use) = Default::default();
+        Ok(Arc::new(Self { origins, has_origins, is_in_use, entries, purges, flights: Flights::new(), fills: Fills::new() }))
+    }
+
+    /// Replaces the origins. `urls` has their base URLs without a final slash, by host names in lowercase.
+    pub fn set_origins(&self, urls: BTreeMap<String, String>) {
+        let mut origins = self.origins.write();
+        *origins = origins::updated(&origins, urls);
+        self.has_origins.store(!origins.is_empty(), Ordering::Relaxed);
+        self.is_in_use.send_modify(|is_in_use| *is_in_use |= !origins.is_empty());
+    }
+
+    /// The origin of a host name in lowercase.
+    pub fn origin(&self, name: &str) -> Option<Arc<Origin>> {
+        self.origins.read().get(name).cloned()
+    }
+
+    /// The origin of the host that a request names.
+    pub fn origin_of(&self, request: &HttpRequest) -> Option<Arc<Origin>> {
+        if self.has_origins.load(Ordering::Relaxed) { self.origin(&host_name(request.head())?) } else { None }
+    }
+
+    /// Its size and its counters.
+    pub fn describe(&self) -> CacheResponse {
+        let origins = self.origins.read().iter().map(|(name, origin)| (name.clone(), origin.describe())).collect();
+        CacheResponse { bytes: self.entries.disk.bytes(), items: self.entries.disk.items(), origins }
+    }
+
+    /// Drops the entries of a URL, and what its running fetches would store.
+    async fn invalidate(&self, key: Id) {
+        self.flights.void(key);
+        self.entries.remove(key, |_| true).await;
+    }
+}
+
+impl Worker {
+    /// The cache for the thread of that service.
+    pub fn new(cache: Arc<Cache>, service: Data<Service>) -> Self {
+        Self { cache, service, client: LazyCell::new(OriginClient::new) }
+    }
+
+    fn id(&self) -> NodeId {
+        self.service.store.identity().id
+    }
+}
+
+/// Answers a client's request under the name of an origin.
+pub async fn serve(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
+    let request = parse(worker, origin, client)?;
+    let is_read = matches!(request.method, Method::GET | Method::HEAD);
+    let answer = if request.method == Method::GET && forwarding::is_websocket(client.headers()) {
+        Box::pin(request.tunnel(client, body)).await.map(|response| (response, Status::BYPASS))
+    } else if !is_read || bypass::has_body(client) || conditions::is_for_origin(&request.headers) {
+        Box::pin(request.bypass(client, body)).await.map(|response| (response, if is_read { Status::BYPASS } else { Status::METHOD }))
+    } else {
+        request.look_up().await
+    };
+    request.origin.count(answer.as_ref().map_or(Outcome::Error, |(_, status)| status.0));
+    let (mut response, Status(_, status)) = answer.map_err(status::Failure::problem)?;
+    if client.version() < Version::HTTP_11 && response.body().size() == BodySize::Stream {
+        // The server would send chunks, which this client cannot read.
+        response.head_mut().no_chunking(true);
+        response.head_mut().set_connection_type(ConnectionType::Close);
+    }
+    response.headers_mut().append(header::CACHE_STATUS, HeaderValue::from_static(status));
+    Ok(response)
+}
+
+fn parse(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest) -> Result<Rc<Request>, Problem> {
+    if client.method() == Method::CONNECT || !forwarding::is_plain_path(client.path()) {
+        return Err(Problem::new(StatusCode::BAD_REQUEST, "bad-path", "The path must start with a slash, and cannot have a `..` segment."));
+    }
+    if forwarding::is_loop(client.headers(), &origin.name) {
+        return Err(Problem::new(
+            StatusCode::LOOP_DETECTED,
+            "loop",
+            "The origin of this host name leads back to the cache; check --origin.",
+        ));
+    }
+    let address = sender_of(client).address;
+    let is_proxied = client.peer_addr().is_some_and(|peer| peer.ip().to_canonical() != address.to_canonical());
+    let told = client.headers().get(header::X_FORWARDED_PROTO).filter(|_| is_proxied);
+    let is_https = told.map_or(client.conn_data::<Encrypted>().is_some(), |scheme| scheme == "https");
+    let headers = forwarding::for_origin(client.headers(), &origin.name_header, address, is_https);
+    let path = client.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
+    Ok(Request::new(worker, origin, (client.method().clone(), path, is_https), headers, Sender::Client))
+}
+
+/// Whether a request is one that the cache of another node has sent.
+pub fn is_from_node(request: &HttpRequest) -> bool {
+    [homes::PATH, purges::PATH].contains(&request.path()) && gossip::caller_of(request).is_some()
+}
+
+/// Answers such a request, if that node has the same owner.
+pub async fn serve_node(worker: Data<Worker>, request: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
+    let refusal = || Problem::new(StatusCode::FORBIDDEN, "other-owner", "Only the nodes of one owner share their HTTP caches.");
+    let key = gossip::caller_of(request).ok_or_else(refusal)?;
+    let caller = worker.service.own_caller(key).await.ok().flatten().ok_or_else(refusal)?;
+    identify(request, (Client::Node(key), None));
+    if request.path() == purges::PATH { worker.on_purges(body).await } else { homes::answer(worker, request, caller).await }
+}

@@ -1,0 +1,168 @@
+//! Answers a `GET` or `HEAD`: from an entry, from another request's fetch, or from a fetch of its own.
+//!
+//! Requests share a response only if it may be stored, is fresh, is not purged, and matches their headers. Otherwise
+//! they all go on at once.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::HttpResponse;
+use tokio::sync::oneshot;
+
+use crate::entries::Entry;
+use crate::fetch::{Fetch, Fetched};
+use crate::fill::Fill;
+use crate::flights::{Flight, Landing, Lead, Role};
+use crate::id::Id;
+use crate::request::{Request, Sender};
+use crate::rules::{Reuse, conditions, storing};
+use crate::status::{Failure, Status};
+
+/// How often a request looks for an entry or a fetch. The last two times it waits for no other request.
+const MAX_ATTEMPTS: usize = 5;
+
+/// A response, and how the cache came by it.
+pub(crate) type Answer = (HttpResponse, Status);
+
+/// How a request goes on if there is no fresh entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// It shares a fetch with similar requests; only with those for this variant, if it knows how the responses vary.
+    Shared(Option<Id>),
+    /// It has a fetch of its own.
+    Alone,
+    /// It goes to the origin as the client has sent it, because its response cannot be stored.
+    Direct,
+}
+
+/// Why an attempt has brought no response.
+enum Setback {
+    Retry(Mode),
+    Failed(Failure),
+}
+
+impl From<Failure> for Setback {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Changed => Self::Retry(Mode::Shared(None)),
+            Failure::NotShared => Self::Retry(Mode::Direct),
+            Failure::Unreachable | Failure::Timeout | Failure::Busy | Failure::ServerError | Failure::Truncated => Self::Failed(failure),
+        }
+    }
+}
+
+impl Request {
+    pub(crate) async fn look_up(self: &Rc<Self>) -> Result<Answer, Failure> {
+        self.cache().purges.reconciled().await;
+        let mut mode = Mode::Shared(None);
+        for left in (0..MAX_ATTEMPTS).rev() {
+            mode = match self.attempt(mode).await {
+                Ok(answer) => return Ok(answer),
+                Err(Setback::Failed(failure)) => return Err(failure),
+                Err(Setback::Retry(_)) if left == 1 => Mode::Direct,
+                Err(Setback::Retry(Mode::Shared(_))) if left == 2 => Mode::Alone,
+                Err(Setback::Retry(mode)) => mode,
+            };
+        }
+        Err(Failure::Changed)
+    }
+
+    async fn attempt(self: &Rc<Self>, mode: Mode) -> Result<Answer, Setback> {
+        let found = self.cache().entries.find(self.key, &self.headers).await.filter(|entry| self.can_read(entry, None));
+        if let Some(entry) = found.as_ref().filter(|entry| !self.is_purged(entry)) {
+            match entry.head.reuse(&self.headers, self.now()) {
+                // The origin has refused this client the slices that the entry lacks.
+                _ if mode == Mode::Direct && entry.slices().is_some() => {}
+                Reuse::Fresh => return Ok(self.reply(entry, None, Status::HIT).await?),
+                Reuse::WhileRevalidating => {
+                    let request = self.on_behalf_of_all(entry);
+                    if let Role::Lead(lead) = request.join(Mode::Shared(Some(entry.variant))) {
+                        actix_rt::spawn(Box::pin(request.fetch(lead, Mode::Alone, Some(entry)).run_in_background()));
+                    }
+                    return Ok(self.reply(entry, None, Status::WHILE_REVALIDATING).await?);
+                }
+                Reuse::Never => {}
+            }
+        }
+        let setback = match Box::pin(self.forward(mode, found.as_ref())).await {
+            Ok(answer) => return Ok(answer),
+            Err(setback) => setback,
+        };
+        match (setback, found.filter(|entry| self.may_replace_error(entry))) {
+            (Setback::Failed(_), Some(stale)) => Ok(self.reply(&stale, None, Status::IN_PLACE_OF_ERROR).await?),
+            // The request that had the error had a stale response to replace it. This one gets the error itself.
+            (Setback::Failed(Failure::ServerError), None) => Err(Setback::Retry(Mode::Alone)),
+            (setback, _) => Err(setback),
+        }
+    }
+
+    async fn forward(self: &Rc<Self>, mode: Mode, found: Option<&Arc<Entry>>) -> Result<Answer, Setback> {
+        let mode = match (mode, found) {
+            _ if self.cache().flights.is_unstorable(self.kind(), self.now()) => Mode::Direct,
+            (Mode::Shared(_), Some(entry)) if !entry.head.has_lifetime() => Mode::Alone,
+            (Mode::Shared(None), Some(entry)) => Mode::Shared(Some(entry.variant)),
+            (mode, _) => mode,
+        };
+        if mode == Mode::Direct && self.sender == Sender::Node {
+            return Err(Setback::Failed(Failure::NotShared));
+        }
+        let lead = match self.join(mode) {
+            Role::Lead(lead) => lead,
+            Role::Follow(flight) => return self.follow(&flight).await,
+        };
+        let (fetch, (sender, fetched)) = (self.fetch(lead, mode, found), oneshot::channel());
+        actix_rt::spawn(Box::pin(fetch.run_while_awaited(sender)));
+        match fetched.await.unwrap_or(Err(Failure::Truncated))? {
+            Fetched::Entry(entry, follower, status) => Ok(self.reply(&entry, follower, status).await?),
+            Fetched::NotStored(response) => Ok((self.pass_on(*response), Status::NOT_STORED)),
+        }
+    }
+
+    fn join(&self, mode: Mode) -> Role {
+        let Mode::Shared(variant) = mode else {
+            return self.cache().flights.join(self.key, None, self.cache().purges.read().number(), |_| false);
+        };
+        let range = conditions::widened_range(&self.headers).unwrap_or_default();
+        let kind = Id::of([&self.kind().bytes()[..], &variant.unwrap_or_default().bytes(), range.as_bytes()]);
+        let (targets, begun) = (self.targets(), self.cache().purges.read().number());
+        self.cache().flights.join(self.key, Some(kind), begun, |flight| match flight.landing() {
+            None => self.cache().purges.read().allow_sharing(flight.begun, &targets),
+            Some(Landing::Stored(entry, fill)) => self.obstacle(&entry, fill.as_ref()).is_none(),
+            Some(Landing::NotStored | Landing::Failed(_)) => false,
+        })
+    }
+
+    async fn follow(self: &Rc<Self>, flight: &Flight) -> Result<Answer, Setback> {
+        match flight.landed().await {
+            Landing::Stored(entry, fill) => match self.obstacle(&entry, fill.as_ref()) {
+                None => Ok(self.reply(&entry, fill.as_ref().map(Fill::follow), Status::COLLAPSED).await?),
+                Some(mode) => Err(Setback::Retry(mode)),
+            },
+            Landing::NotStored => Err(Setback::Retry(Mode::Alone)),
+            Landing::Failed(failure) => Err(failure.into()),
+        }
+    }
+
+    /// How to go on if this request cannot share the response to another one.
+    fn obstacle(&self, entry: &Entry, fill: Option<&Arc<Fill>>) -> Option<Mode> {
+        if !entry.matches(&self.headers) || !self.cache().purges.read().allow_sharing(entry.number, &entry.targets) {
+            return Some(Mode::Shared(Some(storing::variant(&entry.head.headers, &self.headers))));
+        }
+        (!entry.head.is_fresh(self.now()) || !self.can_read(entry, fill)).then_some(Mode::Alone)
+    }
+
+    fn fetch(self: &Rc<Self>, lead: Lead, mode: Mode, found: Option<&Arc<Entry>>) -> Fetch {
+        // After a purge, a date or a weak tag is not enough to keep the bytes.
+        let old = found.filter(|entry| mode != Mode::Direct && (!self.is_purged(entry) || conditions::strong_tag(&entry.head).is_some()));
+        let has_fallback = found.is_some_and(|entry| self.may_replace_error(entry));
+        Fetch { request: Rc::clone(self), lead, is_direct: mode == Mode::Direct, old: old.cloned(), has_fallback }
+    }
+
+    fn is_purged(&self, entry: &Entry) -> bool {
+        self.cache().purges.read().cover(entry.number, &entry.targets)
+    }
+
+    fn may_replace_error(&self, entry: &Entry) -> bool {
+        entry.head.may_replace_error(self.now()) && !self.is_purged(entry)
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads a range of a sliced body: from a fill, from the disk, or by fetching the slices that are missing.
+//!
+//! 1. Missing slices are fetched with `If-Range`, and are used only if they have the same validator and length, and may
+//!    be stored. So no response mixes two versions, or has bytes that were meant for another client.
+//! 2. If the version has changed, the entry is dropped. The first missing slices are asked for before a response
+//!    begins, so only the responses that are under way break off.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::http::Method;
+use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+
+use crate::entries::{Entry, Slices};
+use crate::fill::{Feeder, Follower, Next};
+use crate::id::Id;
+use crate::origins::Lane;
+use crate::request::Request;
+use crate::rules::conditions::{self, SLICE};
+use crate::rules::storing;
+use crate::status::Failure;
+use crate::upstream::{Chunks, Response};
+
+/// How often a reader fetches the same bytes before it gives up.
+const MAX_FETCHES: usize = 3;
+
+pub(crate) struct Reader {
+    pub(crate) request: Rc<Request>,
+    pub(crate) entry: Arc<Entry>,
+    /// The body of the entry.
+    pub(crate) slices: Slices,
+    /// The bytes that are left to read. The end is `u64::MAX` if it is unknown.
+    pub(crate) range: Range<u64>,
+    pub(crate) follower: Option<Follower>,
+    /// Whether the slices count as read again.
+    pub(crate) is_hit: bool,
+}
+
+/// A run of missing slices, and the request that fetches it.
+struct Gap {
+    request: Rc<Request>,
+    variant: Id,
+    slices: Slices,
+    end: u64,
+}
+
+impl Reader {
+    /// Makes sure that the first missing slices are coming. Returns whether there are any.
+    pub(crate) async fn prepare(&mut self) -> Result<bool, Failure> {
+        if self.follower.is_some() {
+            return Ok(false);
+        }
+        let Some(gap) = self.request.cache().entries.first_gap(self.slices.id, &self.range) else { return Ok(false) };
+        self.follow(gap)?.opened().await.map(|()| true)
+    }
+
+    pub(crate) fn into_stream(self) -> Chunks {
+        stream::try_unfold(self, |mut reader| async move { Ok(reader.next().await?.map(|bytes| (bytes, reader))) }).boxed_local()
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        if self.range.is_empty() {
+            return Ok(None);
+        }
+        let Some(mut bytes) = self.read().await? else { return Ok(None) };
+        bytes.truncate(usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX));
+        self.range.start += bytes.len() as u64;
+        Ok(Some(bytes))
+    }
+
+    async fn read(&mut self) -> Result<Option<Bytes>, Failure> {
+        let (entries, position) = (Arc::clone(&self.request.cache().entries), self.range.start);
+        let mut fetches = 0..MAX_FETCHES;
+        loop {
+            let next = if let Some(follower) = &mut self.follower { follower.read(position).await } else { Next::Absent };
+            match next {
+                Next::Bytes(bytes) => return Ok(Some(bytes)),
+                Next::End(Ok(())) if self.slices.length.is_none() => return Ok(None),
+                Next::End(Err(failure)) if failure == Failure::Changed || self.slices.validator.is_none() => return Err(failure),
+                Next::End(_) | Next::Absent => {}
+            }
+            if let Some(bytes) = entries.read(self.slices.id, position, self.is_hit).await {
+                return Ok(Some(bytes));
+            }
+            fetches.next().ok_or(Failure::Truncated)?;
+            let here = position - position % SLICE;
+            self.follow(entries.first_gap(self.slices.id, &self.range).filter(|gap| gap.start == here).unwrap_or(here..here + SLICE))?;
+        }
+    }
+
+    /// Follows a fill for a run of slices, which it begins if there is none.
+    fn follow(&mut self, gap: Range<u64>) -> Result<&mut Follower, Failure> {
+        let length = self.slices.length.filter(|_| self.slices.validator.is_some()).ok_or(Failure::Truncated)?;
+        let (range, except) = (gap.start..gap.end.min(length), self.follower.as_ref().map(|follower| &follower.fill));
+        let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), except);
+        if let Some(feeder) = feeder {
+            actix_rt::spawn(Box::pin(
+                Gap {
+                    request: self.request.on_behalf_of_all(&self.entry),
+                    variant: self.entry.variant,
+                    slices: self.slices.clone(),
+                    end: range.end,
+                }
+                .fill(feeder),
+            ));
+        }
+        Ok(self.follower.insert(follower))
+    }
+}
+
+impl Gap {
+    async fn fill(self, mut feeder: Feeder) {
+        let entries = &self.request.cache().entries;
+        let end = loop {
+            let before = feeder.received;
+            let end = match self.fetch(before).await {
+                Ok((body, start)) => feeder.receive(entries, body, start).await,
+                Err(failure) => Err(failure),
+            };
+            // Some origins send less than they are asked for.
+            if end != Err(Failure::Truncated) || feeder.received == before || !feeder.has_readers() {
+                break end;
+            }
+        };
+        if end.is_ok() && self.slices.length == Some(feeder.received) {
+            feeder.store_slice(entries).await;
+        } else if end == Err(Failure::Changed) {
+            let id = self.slices.id;
+            entries.remove(self.request.key, move |entry| entry.slices().is_some_and(|stored| stored.id == id)).await;
+        }
+        feeder.finish(end);
+    }
+
+    /// A body with the bytes from `first` on, and the position at which it begins.
+    async fn fetch(&self, first: u64) -> Result<(Chunks, u64), Failure> {
+        let (request, headers) = (&self.request, self.headers(first).ok_or(Failure::Changed)?);
+        // The home may have an older version than this node. Only the origin can say that this one is outdated.
+        if let Some(Ok(found)) = request.ask_home(&headers).await.map(|answer| self.check(answer?, first)) {
+            return Ok(found);
+        }
+        self.check(request.ask_origin(Lane::Caching, &Method::GET, &headers).await?, first)
+    }
+
+    fn headers(&self, first: u64) -> Option<HeaderMap> {
+        let mut headers = conditions::unconditional(&self.request.headers);
+        headers.insert(header::RANGE, HeaderValue::try_from(format!("bytes={first}-{}", self.end - 1)).ok()?);
+        headers.insert(header::IF_RANGE, HeaderValue::try_from(self.slices.validator.as_ref()?).ok()?);
+        Some(headers)
+    }
+
+    fn check(&self, Response { head, length, body }: Response, first: u64) -> Result<(Chunks, u64), Failure> {
+        let found = match head.status.as_u16() {
+            200 => length.map(|length| (0, length)),
+            206 => conditions::content_range(&head).map(|(part, length)| (part.start, length)),
+            300..400 | 404 | 410 | 416 => None,
+            _ if head.is_server_error() => return Err(Failure::ServerError),
+            // This client may have provoked the error, so the entry stays.
+            _ => return Err(Failure::NotShared),
+        };
+        let is_same = self.slices.validator.as_ref().is_some_and(|validator| conditions::has_validator(&head, validator));
+        let (start, _) =
+            found.filter(|(start, length)| is_same && *start <= first && self.slices.length == Some(*length)).ok_or(Failure::Changed)?;
+        let (whole, asked) = (conditions::whole(&head), &self.request.headers);
+        // A 206 need not repeat `Content-Encoding`, which the variant may depend on.
+        let is_same_variant = [Id::default(), self.variant].contains(&storing::variant(&whole.headers, asked));
+        if is_same_variant && storing::may_store(&whole, asked) { Ok((body, start)) } else { Err(Failure::NotShared) }
+    }
+}

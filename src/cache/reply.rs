@@ -1,0 +1,114 @@
+//! Makes the response for a client: from an entry, with the client's conditions and range, or from one that is only
+//! passed on.
+
+use std::io;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::HttpResponse;
+use actix_web::body::{self, BodyStream, BoxBody, SizedStream};
+use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use actix_web::http::{Method, StatusCode};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_schema::range::Selection;
+use gossip_cdn_server::request::Proxied;
+
+use crate::entries::{Body, Entry};
+use crate::fill::{Fill, Follower};
+use crate::lookup::Answer;
+use crate::reader::Reader;
+use crate::request::Request;
+use crate::rules::conditions::{self, SLICE};
+use crate::status::{Failure, Outcome, Status};
+use crate::upstream::{Chunks, Response};
+
+impl Request {
+    /// Whether the whole body of an entry can be had: from the disk, from that fill, or from the origin.
+    pub(crate) fn can_read(&self, entry: &Entry, fill: Option<&Arc<Fill>>) -> bool {
+        let Some(slices) = entry.slices().filter(|slices| slices.validator.is_none()) else { return true };
+        let on_disk = fill.map_or(slices.length, |fill| fill.first_in_memory().map(|first| first - first % SLICE));
+        on_disk.is_some_and(|end| self.cache().entries.first_gap(slices.id, &(0..end)).is_none())
+    }
+
+    /// Answers with an entry. `follower` is for the fill that brings its body.
+    pub(crate) async fn reply(
+        self: &Rc<Self>,
+        entry: &Arc<Entry>,
+        follower: Option<Follower>,
+        mut status: Status,
+    ) -> Result<Answer, Failure> {
+        let (head, length, mut headers) = (&entry.head, entry.length(), entry.head.headers.clone());
+        headers.insert(header::AGE, (head.age(self.now()) / 1000).into());
+        if conditions::is_not_modified(head, &self.headers) {
+            return Ok((respond(StatusCode::NOT_MODIFIED, headers, BoxBody::new(body::None::new())), status));
+        }
+        let selection =
+            length.filter(|_| self.method == Method::GET).map(|length| (conditions::selection(head, length, &self.headers), length));
+        let (code, range) = match selection {
+            None | Some((Selection::Whole | Selection::Parts(_), _)) => (head.status, 0..length.unwrap_or(u64::MAX)),
+            Some((Selection::Part(range), length)) => {
+                set_content_range(&mut headers, &format!("{}-{}/{length}", range.start, range.end - 1));
+                (StatusCode::PARTIAL_CONTENT, range)
+            }
+            Some((Selection::Unsatisfiable, length)) => {
+                // The entry's headers would let another cache store this response for the URL.
+                headers.clear();
+                set_content_range(&mut headers, &format!("*/{length}"));
+                return Ok((respond(StatusCode::RANGE_NOT_SATISFIABLE, headers, BoxBody::new(())), status));
+            }
+        };
+        let size = length.map(|_| range.end - range.start);
+        let body = match &entry.body {
+            _ if self.method == Method::HEAD => streamed(size, stream::empty().boxed_local()),
+            Body::Inline(bytes) => BoxBody::new(bytes.slice(in_memory(&range))),
+            Body::Sliced(slices) => {
+                let is_hit = status.0 != Outcome::Miss;
+                let mut reader =
+                    Reader { request: Rc::clone(self), entry: Arc::clone(entry), slices: slices.clone(), range, follower, is_hit };
+                if Box::pin(reader.prepare()).await? && status == Status::HIT {
+                    status = Status::PARTIAL;
+                }
+                streamed(size, reader.into_stream())
+            }
+        };
+        Ok((respond(code, headers, body), status))
+    }
+
+    /// Answers with a response that is not stored.
+    pub(crate) fn pass_on(&self, Response { head, length, body }: Response) -> HttpResponse {
+        let body = match (head.status, &self.method) {
+            (StatusCode::NOT_MODIFIED | StatusCode::NO_CONTENT, _) => BoxBody::new(body::None::new()),
+            (_, &Method::HEAD) => streamed(length, stream::empty().boxed_local()),
+            _ => streamed(length, body),
+        };
+        respond(head.status, head.headers, body)
+    }
+}
+
+pub(crate) fn respond(status: StatusCode, headers: HeaderMap, body: BoxBody) -> HttpResponse {
+    let mut response = HttpResponse::with_body(status, body);
+    *response.headers_mut() = headers;
+    if status.as_u16() >= 400 {
+        response.extensions_mut().insert(Proxied);
+    }
+    response
+}
+
+/// An error in `chunks` closes the connection, so that the client does not take a part for the whole.
+fn streamed(length: Option<u64>, chunks: Chunks) -> BoxBody {
+    let chunks = chunks.map_err(io::Error::from);
+    match length {
+        Some(length) => BoxBody::new(SizedStream::new(length, chunks)),
+        None => BoxBody::new(BodyStream::new(chunks)),
+    }
+}
+
+fn set_content_range(headers: &mut HeaderMap, range: &str) {
+    HeaderValue::try_from(format!("bytes {range}")).map(|value| headers.insert(header::CONTENT_RANGE, value)).ok();
+}
+
+/// A range of an inline body, which is short.
+fn in_memory(range: &Range<u64>) -> Range<usize> {
+    usize::try_from(range.start).unwrap_or_default()..usize::try_from(range.end).unwrap_or_default()
+}

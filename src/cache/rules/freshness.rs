@@ -1,0 +1,200 @@
+//! The age and the lifetime of a response, and when a cache may reuse it (RFC 9111 section 4.2, RFC 5861).
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use gossip_cdn_protocol::WallTime;
+
+use super::fields::{Directives, date, items, joined, seconds};
+
+/// A day in milliseconds: the longest heuristic lifetime, and the default of `stale-if-error`.
+const DAY: u64 = 86_400_000;
+/// A client can force one revalidation of a response in this many milliseconds.
+const FORCED_INTERVAL: u64 = 1000;
+/// The statuses that may get a heuristic lifetime: those of RFC 9110 section 15.1, without 206 and 501.
+const HEURISTIC: [u16; 10] = [200, 203, 204, 300, 301, 308, 404, 405, 410, 414];
+
+/// The status and the headers of a response, and what follows from them. Durations are in milliseconds.
+#[derive(Debug, Clone)]
+pub(crate) struct Head {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    /// When its request was sent.
+    pub(crate) sent: WallTime,
+    /// When it arrived.
+    pub(crate) received: WallTime,
+    pub(super) directives: Directives,
+    /// `None` if the response has no lifetime and may not get a heuristic one.
+    pub(super) lifetime: Option<u64>,
+    /// Its age when it arrived.
+    initial_age: u64,
+}
+
+/// What a cache may do with a stored response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reuse {
+    /// Serve it.
+    Fresh,
+    /// Serve it, and revalidate it in the background.
+    WhileRevalidating,
+    /// Revalidate it first.
+    Never,
+}
+
+impl Head {
+    /// A response without a date gets that of its arrival (RFC 9110 section 6.6.1).
+    pub(crate) fn new(status: StatusCode, mut headers: HeaderMap, sent: WallTime, received: WallTime) -> Self {
+        if !headers.contains_key(header::DATE)
+            && let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(received.0)))
+        {
+            headers.insert(header::DATE, date);
+        }
+        let (directives, made) = (Directives::of_response(&headers), date(&headers, header::DATE).unwrap_or(received));
+        let told_age = joined(&headers, header::AGE).and_then(|list| seconds(items(&list).next()?)).unwrap_or(0);
+        // A date has whole seconds, so the response may be a second younger than it looks.
+        let apparent_age = received.0.saturating_sub(made.0 + 999);
+        let initial_age = apparent_age.max(told_age * 1000 + received.0.saturating_sub(sent.0));
+        let lifetime = lifetime(status, &headers, &directives, made).map(|lifetime| if directives.no_cache { 0 } else { lifetime });
+        Self { status, headers, sent, received, directives, lifetime, initial_age }
+    }
+
+    /// This response after a 304 has confirmed it (RFC 9111 section 3.2). What describes the stored bytes stays.
+    pub(crate) fn refreshed_by(&self, confirmation: &Self) -> Self {
+        let mut headers = self.headers.clone();
+        let is_updated = |name: &&header::HeaderName| ![header::CONTENT_ENCODING, header::CONTENT_RANGE, header::ETAG].contains(name);
+        for name in confirmation.headers.keys().filter(is_updated).chain([&header::AGE]) {
+            headers.remove(name);
+            confirmation.headers.get_all(name).for_each(|value| headers.append(name.clone(), value.clone()));
+        }
+        Self::new(self.status, headers, confirmation.sent, confirmation.received)
+    }
+
+    /// Its age in milliseconds.
+    pub(crate) fn age(&self, now: WallTime) -> u64 {
+        self.initial_age + now.0.saturating_sub(self.received.0)
+    }
+
+    /// Whether it may be served without asking. If the clock has gone back, its age is unknown.
+    pub(crate) fn is_fresh(&self, now: WallTime) -> bool {
+        self.age(now) < self.lifetime.unwrap_or(0) && self.received.0 <= now.0 + FORCED_INTERVAL
+    }
+
+    /// Whether it is fresh for any time at all. If not, its successor probably cannot be shared either.
+    pub(crate) fn has_lifetime(&self) -> bool {
+        self.lifetime > Some(0)
+    }
+
+    /// What a cache may do with it, for a request with those headers.
+    pub(crate) fn reuse(&self, request: &HeaderMap, now: WallTime) -> Reuse {
+        let wishes = Directives::of(request);
+        let may_be_forced = !(self.directives.immutable && self.is_fresh(now)) && now.0 > self.received.0 + FORCED_INTERVAL;
+        if may_be_forced && (wishes.no_cache || wishes.max_age.is_some_and(|most| self.age(now) >= most * 1000)) {
+            Reuse::Never
+        } else if self.is_fresh(now) {
+            Reuse::Fresh
+        } else if self.directives.stale_while_revalidate.is_some_and(|seconds| self.may_be_stale(seconds * 1000, now)) {
+            Reuse::WhileRevalidating
+        } else {
+            Reuse::Never
+        }
+    }
+
+    /// Whether it may be served if the origin fails.
+    pub(crate) fn may_replace_error(&self, now: WallTime) -> bool {
+        self.is_fresh(now) || self.may_be_stale(self.directives.stale_if_error.map_or(DAY, |seconds| seconds * 1000), now)
+    }
+
+    /// Whether it is an error that a stale response may replace (RFC 5861 section 4).
+    pub(crate) fn is_server_error(&self) -> bool {
+        [500, 502, 503, 504].contains(&self.status.as_u16())
+    }
+
+    fn may_be_stale(&self, allowed: u64, now: WallTime) -> bool {
+        self.directives.allow_stale() && self.age(now) < self.lifetime.unwrap_or(0) + allowed
+    }
+}
+
+fn lifetime(status: StatusCode, headers: &HeaderMap, directives: &Directives, made: WallTime) -> Option<u64> {
+    if let Some(seconds) = directives.s_maxage.or(directives.max_age) {
+        return Some(seconds * 1000);
+    }
+    if headers.contains_key(header::EXPIRES) && !directives.is_targeted {
+        return Some(date(headers, header::EXPIRES).map_or(0, |expiry| expiry.0.saturating_sub(made.0)));
+    }
+    // A client can provoke these errors with a header that is not in the key, so they need an explicit lifetime.
+    let can_be_provoked = matches!(status.as_u16(), 400 | 403 | 500..);
+    let unchanged = date(headers, header::LAST_MODIFIED).map_or(0, |modified| made.0.saturating_sub(modified.0));
+    (HEURISTIC.contains(&status.as_u16()) || directives.public && !can_be_provoked).then_some((unchanged / 10).min(DAY))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::examples::{NOW, head, headers};
+
+    fn after(seconds: u64) -> WallTime {
+        WallTime(NOW.0 + seconds * 1000)
+    }
+
+    #[test]
+    fn a_response_is_fresh_for_its_lifetime_less_its_age() {
+        for (status, lines, seconds) in [
+            (200, "cache-control: max-age=60", 60),
+            (200, "cache-control: max-age=60, s-maxage=10", 10),
+            (200, "cache-control: max-age=60|age: 20, 50", 40),
+            (200, "cache-control: max-age=60|age: -20", 60),
+            (200, "cache-control: max-age=60|date: Sun, 09 Sep 2001 01:46:09 GMT", 30),
+            (200, "cache-control: max-age=60, no-cache", 0),
+            (200, "cache-control: max-age=-1|expires: Sun, 09 Sep 2001 01:47:40 GMT", 0),
+            (200, "expires: Sun, 09 Sep 2001 01:47:40 GMT", 60),
+            (200, "expires: Sun, 09 Sep 2001 01:47:40 GMT|cdn-cache-control: public", 0),
+            (200, "expires: 0|last-modified: Sun, 09 Sep 2001 01:36:40 GMT", 0),
+            (404, "last-modified: Sun, 09 Sep 2001 01:36:40 GMT", 60),
+            (200, "last-modified: Sat, 09 Sep 2000 01:36:40 GMT", 86_400),
+            (302, "last-modified: Sun, 09 Sep 2001 01:36:40 GMT", 0),
+            (403, "last-modified: Sun, 09 Sep 2001 01:36:40 GMT|cache-control: public", 0),
+            (503, "cache-control: max-age=5", 5),
+        ] {
+            let head = head(status, lines);
+            assert!(!head.is_fresh(after(seconds)) && (seconds == 0 || head.is_fresh(after(seconds - 1))), "{status} {lines}");
+        }
+        assert!(!head(200, "cache-control: max-age=60").is_fresh(WallTime(NOW.0 - DAY)), "the clock went back");
+    }
+
+    #[test]
+    fn a_stale_response_is_served_only_where_the_origin_allows_it() {
+        for (directives, seconds, reuse, replaces_error) in [
+            ("max-age=10", 20, Reuse::Never, true),
+            ("max-age=10", 86_410, Reuse::Never, false),
+            ("max-age=10, stale-if-error=5", 20, Reuse::Never, false),
+            ("max-age=10, stale-while-revalidate=15", 20, Reuse::WhileRevalidating, true),
+            ("max-age=10, stale-while-revalidate=15", 25, Reuse::Never, true),
+            ("max-age=10, stale-while-revalidate=15, must-revalidate", 20, Reuse::Never, false),
+            ("max-age=10, proxy-revalidate", 20, Reuse::Never, false),
+            ("max-age=10, proxy-revalidate", 5, Reuse::Fresh, true),
+            ("s-maxage=10", 20, Reuse::Never, false),
+            ("no-cache", 0, Reuse::Never, false),
+        ] {
+            let (head, now) = (head(200, &format!("cache-control: {directives}")), after(seconds));
+            assert_eq!((head.reuse(&HeaderMap::new(), now), head.may_replace_error(now)), (reuse, replaces_error), "{directives}");
+        }
+    }
+
+    #[test]
+    fn a_client_forces_one_revalidation_a_second_and_none_of_an_immutable_response() {
+        let reuse = |stored: &str, wish: &str, seconds| head(200, stored).reuse(&headers(wish), after(seconds));
+        for wish in ["cache-control: no-cache", "cache-control: max-age=0"] {
+            assert_eq!([0, 2].map(|seconds| reuse("cache-control: max-age=60", wish, seconds)), [Reuse::Fresh, Reuse::Never]);
+            assert_eq!(reuse("cache-control: max-age=60, immutable", wish, 2), Reuse::Fresh);
+        }
+    }
+
+    #[test]
+    fn a_304_replaces_headers_and_age_but_not_the_tag() {
+        let stored = head(200, "etag: \"1\"|a: old|a: older|b: kept|age: 50|cache-control: max-age=10");
+        let new = stored.refreshed_by(&head(304, "etag: \"2\"|a: new"));
+        assert_eq!(["etag", "a", "b"].map(|name| joined(&new.headers, name).unwrap().into_owned()), ["\"1\"", "new", "kept"]);
+        assert!(new.is_fresh(NOW) && !stored.is_fresh(NOW) && new.status == 200);
+    }
+}

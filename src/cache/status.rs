@@ -1,0 +1,79 @@
+//! What the cache has done with a request, for `Cache-Status` (RFC 9211), the metrics and error responses.
+
+use actix_web::http::StatusCode;
+use gossip_cdn_server::problem::Problem;
+
+/// The result of a request in the metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Hit,
+    Stale,
+    Revalidated,
+    Miss,
+    Bypass,
+    Error,
+}
+
+impl Outcome {
+    /// The names of the variants, in their order.
+    pub(crate) const ALL: [&str; 6] = ["hit", "stale", "revalidated", "miss", "bypass", "error"];
+}
+
+/// An outcome, and its description in `Cache-Status`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Status(pub(crate) Outcome, pub(crate) &'static str);
+
+impl Status {
+    pub(crate) const HIT: Self = Self(Outcome::Hit, "gossip-cdn; hit");
+    pub(crate) const WHILE_REVALIDATING: Self = Self(Outcome::Stale, "gossip-cdn; hit; detail=stale-while-revalidate");
+    pub(crate) const IN_PLACE_OF_ERROR: Self = Self(Outcome::Stale, "gossip-cdn; fwd=stale; detail=stale-if-error");
+    pub(crate) const REVALIDATED: Self = Self(Outcome::Revalidated, "gossip-cdn; fwd=stale; fwd-status=304");
+    pub(crate) const STORED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored");
+    pub(crate) const COLLAPSED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; collapsed");
+    pub(crate) const PARTIAL: Self = Self(Outcome::Miss, "gossip-cdn; fwd=partial");
+    pub(crate) const NOT_STORED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0");
+    pub(crate) const BYPASS: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=bypass");
+    pub(crate) const METHOD: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=method");
+}
+
+/// Why a request has no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// There is no connection to the origin, or it has ended without a valid response.
+    Unreachable,
+    /// The origin has stayed silent.
+    Timeout,
+    /// Too many requests wait for the origin.
+    Busy,
+    /// The origin has answered with an error that a stale response should replace.
+    ServerError,
+    /// The body has ended early.
+    Truncated,
+    /// The origin has another version than the one whose slices are cached.
+    Changed,
+    /// The response cannot be shared, so the node that has asked should ask the origin itself.
+    NotShared,
+}
+
+impl Failure {
+    /// The response for a client.
+    pub(crate) fn problem(self) -> Problem {
+        let (status, kind, detail) = match self {
+            Self::Unreachable => (StatusCode::BAD_GATEWAY, "origin-unreachable", "The server behind this cache cannot be reached."),
+            Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, "origin-timeout", "The server behind this cache did not respond in time."),
+            Self::Busy => (StatusCode::GATEWAY_TIMEOUT, "origin-busy", "Too many requests are waiting for the server behind this cache."),
+            Self::Changed => (StatusCode::BAD_GATEWAY, "origin-changed", "This file keeps changing at the server behind this cache."),
+            Self::ServerError | Self::Truncated | Self::NotShared => {
+                (StatusCode::BAD_GATEWAY, "origin-failed", "The server behind this cache has failed.")
+            }
+        };
+        Problem::new(status, kind, format!("{detail} Try again later."))
+            .header("Cache-Status", format_args!("gossip-cdn; fwd=miss; detail={kind}"))
+    }
+}
+
+impl From<Failure> for std::io::Error {
+    fn from(failure: Failure) -> Self {
+        Self::other(format!("the response from an origin broke off: {}", failure.problem().kind()))
+    }
+}

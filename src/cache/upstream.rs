@@ -1,0 +1,158 @@
+//! Sends requests to an origin. Redirects are passed on and never followed, and every body is framed again.
+
+use std::cell::Cell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use actix_web::http::{Method, StatusCode};
+use bytes::Bytes;
+use futures_util::stream::{self, LocalBoxStream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_server::body::Body as ClientBody;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use send_wrapper::SendWrapper;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::origins::Lane;
+use crate::request::Request;
+use crate::rules::{Head, forwarding};
+use crate::status::Failure;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an origin may stay silent, before its response or within it. nginx waits as long.
+pub(crate) const SILENCE: Duration = Duration::from_mins(1);
+/// How long an idle connection is kept. Apache and Node.js close theirs after five seconds.
+const KEPT: Duration = Duration::from_secs(4);
+/// The most bytes that are buffered for a connection, and so the largest headers of a response.
+const BUFFER: usize = 128 << 10;
+
+/// The body of a response.
+pub(crate) type Chunks = LocalBoxStream<'static, Result<Bytes, Failure>>;
+type Outgoing = UnsyncBoxBody<Bytes, io::Error>;
+
+/// A response from an origin or a home.
+pub(crate) struct Response {
+    pub(crate) head: Head,
+    /// The length that it states for its body.
+    pub(crate) length: Option<u64>,
+    pub(crate) body: Chunks,
+}
+
+/// One worker's connections to origins.
+pub(crate) struct OriginClient(hyper_util::client::legacy::Client<HttpsConnector<HttpConnector>, Outgoing>);
+
+impl OriginClient {
+    pub(crate) fn new() -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let mut client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+        client.pool_timer(TokioTimer::new()).pool_idle_timeout(KEPT).http1_title_case_headers(true).http1_max_buf_size(BUFFER);
+        Self(client.build((tcp, gossip_cdn_server::tls::trusted_here()).into()))
+    }
+}
+
+impl Response {
+    /// A response with those headers, as they came from the network.
+    pub(crate) fn new<E>(
+        (status, headers): (StatusCode, &HeaderMap),
+        (sent, received): (WallTime, WallTime),
+        body: impl Stream<Item = Result<Bytes, E>> + Unpin + 'static,
+    ) -> Self {
+        let length = if status == StatusCode::NO_CONTENT { Some(0) } else { forwarding::stated_length(headers) };
+        let body = stream::try_unfold(body, |mut body| async move {
+            let next = timeout(SILENCE, body.next()).await.map_err(|_| Failure::Timeout)?;
+            Ok(next.transpose().map_err(|_| Failure::Truncated)?.map(|chunk| (chunk, body)))
+        });
+        Self { head: Head::new(status, forwarding::end_to_end(headers), sent, received), length, body: body.fuse().boxed_local() }
+    }
+}
+
+impl Request {
+    /// Sends a request without a body to the origin.
+    pub(crate) async fn ask_origin(&self, lane: Lane, method: &Method, headers: &HeaderMap) -> Result<Response, Failure> {
+        let asking = async {
+            let (_turn, sent) = (self.origin.turn(lane).await?, self.now());
+            let response = match self.send(method, headers, Outgoing::default()).await {
+                // The origin may just have closed a pooled connection.
+                Err(has_connected) if has_connected && method.is_safe() => self.send(method, headers, Outgoing::default()).await,
+                response => response,
+            };
+            Ok(self.response(response.map_err(|_| Failure::Unreachable)?, sent))
+        };
+        timeout(SILENCE, asking).await.unwrap_or(Err(Failure::Timeout))
+    }
+
+    /// Sends this request to the origin with the client's body, of that length if it is known.
+    pub(crate) async fn upload(&self, body: ClientBody, length: Option<u64>) -> Result<Response, Failure> {
+        let (mut headers, active, sent) = (self.headers.clone(), Rc::new(Cell::new(Instant::now())), self.now());
+        match length {
+            Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
+            None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
+        };
+        let sending = Rc::clone(&active);
+        let frames =
+            body.inspect(move |_| sending.set(Instant::now())).map_ok(Frame::data).map_err(|error| io::Error::other(error.to_string()));
+        let silence = async {
+            while active.get().elapsed() < SILENCE {
+                sleep_until(active.get() + SILENCE).await;
+            }
+        };
+        // The connection's task runs on this thread too.
+        tokio::select! {
+            response = self.send(&self.method, &headers, StreamBody::new(SendWrapper::new(frames)).boxed_unsync()) => {
+                Ok(self.response(response.map_err(|_| Failure::Unreachable)?, sent))
+            }
+            () = silence => Err(Failure::Timeout),
+        }
+    }
+
+    /// Asks the origin for a WebSocket. If it agrees, the connection comes with the response.
+    pub(crate) async fn upgrade(&self) -> Result<(Response, Option<hyper::upgrade::Upgraded>), Failure> {
+        let (mut headers, sent) = (self.headers.clone(), self.now());
+        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+        let asking = async {
+            let _turn = self.origin.turn(Lane::Passing).await?;
+            let mut response = self.send(&Method::GET, &headers, Outgoing::default()).await.map_err(|_| Failure::Unreachable)?;
+            let upgraded = hyper::upgrade::on(&mut response).await.ok();
+            Ok((self.response(response, sent), upgraded))
+        };
+        timeout(SILENCE, asking).await.unwrap_or(Err(Failure::Timeout))
+    }
+
+    /// The error says whether there was a connection.
+    async fn send(&self, method: &Method, headers: &HeaderMap, body: Outgoing) -> Result<http1::Response<Incoming>, bool> {
+        let head = http1::Request::builder().method(method.as_str()).uri([self.origin.url.as_str(), &self.path].concat());
+        let request = headers.iter().fold(head, |head, (name, value)| head.header(name.as_str(), value.as_bytes())).body(body);
+        self.origin.sent_requests.fetch_add(1, Ordering::Relaxed);
+        self.worker.client.0.request(request.map_err(|_| false)?).await.map_err(|error| {
+            self.origin.on_error(&error);
+            !error.is_connect()
+        })
+    }
+
+    fn response(&self, response: http1::Response<Incoming>, sent: WallTime) -> Response {
+        let ((parts, body), mut headers, origin) = (response.into_parts(), HeaderMap::new(), Arc::clone(&self.origin));
+        for (name, value) in &parts.headers {
+            if let (Ok(name), Ok(value)) = (HeaderName::try_from(name.as_str()), HeaderValue::from_bytes(value.as_bytes())) {
+                headers.append(name, value);
+            }
+        }
+        forwarding::hide_origin(&mut headers, &origin.url);
+        let body =
+            body.into_data_stream().inspect_ok(move |chunk| _ = origin.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed));
+        Response::new((StatusCode::from_u16(parts.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY), &headers), (sent, self.now()), body)
+    }
+}

@@ -1,0 +1,9 @@
+//! Tests the HTTP cache in front of an origin, as clients and the origin see it.
+
+mod attacks;
+mod faults;
+mod network;
+mod origin;
+mod purges;
+mod ranges;
+mod requests;

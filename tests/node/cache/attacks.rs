@@ -1,0 +1,104 @@
+//! Tests the guards of the cache, with harmless input: one test for each row of the table in proposal 0049.
+
+use gossip_cdn_cluster::voice::Voice;
+use gossip_cdn_cluster::{Node, ROOT, alive, eventually, send, send_raw};
+
+use super::origin::{FRESH, NAME, Origin, get, get_with, how, purge};
+
+#[test]
+fn a_client_cannot_make_a_node_call_another_address() {
+    let other = Origin::start(|_, wire| wire.respond(200, "", "internal"));
+    let location = format!("location: {}/", other.url);
+    let origin = Origin::start(move |_, wire| wire.respond(302, &location, ""));
+    let node = origin.node();
+    assert_eq!(get(&node, "/a").status, 302);
+    let request = |target: &str| format!("GET {target} HTTP/1.1\r\nhost: {NAME}\r\nconnection: close\r\n\r\n");
+    for (target, status) in [(other.url.trim_start_matches("http:"), 302), ("/a/../b", 400), ("/a/%2e%2E/b", 400)] {
+        assert!(send_raw(node.server.authority(), request(target).as_bytes()).starts_with(&format!("HTTP/1.1 {status}")), "{target}");
+    }
+    let passed = origin.seen()[0].header("cdn-loop");
+    assert_eq!((get_with(&node, "/b", &[("cdn-loop", &passed)]).status, other.count(), origin.count()), (508, 0, 2));
+}
+
+#[test]
+fn a_header_outside_the_key_does_not_poison_an_entry() {
+    let origin = Origin::start(|seen, wire| match seen.header("oops").as_str() {
+        "" => wire.respond(200, FRESH, [seen.header("host"), seen.header("x-forwarded-host"), seen.header("x-original-url")].join(" ")),
+        status => wire.respond(status.parse().unwrap(), "cache-control: public|last-modified: Sun, 09 Sep 2001 01:36:40 GMT", ""),
+    });
+    let (nodes, page) = (origin.network(), format!("{} {NAME} ", origin.url.trim_start_matches("http://")));
+    for (number, node) in nodes.iter().enumerate() {
+        let path = format!("/{number}");
+        assert!(["400", "403", "500", "501"].iter().all(|status| get_with(node, &path, &[("oops", status)]).status >= 400));
+        assert_eq!(how(&send("GET", &node.url(&path), &[("host", NAME)], Some(b"body"))), "fwd=bypass");
+        let first = get_with(node, &path, &[("x-forwarded-host", "other"), ("x-original-url", "/other"), ("x-forwarded-proto", "https")]);
+        assert_eq!((how(&first), first.text(), get(node, &path).text()), ("fwd=miss; stored", page.clone(), page.clone()));
+    }
+    assert!(origin.seen().iter().all(|seen| seen.header("x-forwarded-proto") == "http" && seen.header("gossip-cache").is_empty()));
+}
+
+#[test]
+fn a_body_is_framed_again_and_headers_of_the_connection_stay_behind() {
+    let origin = Origin::start(|_, wire| wire.respond(200, "connection: mine|mine: 1|keep-alive: timeout=1", ""));
+    let node = origin.node();
+    let head =
+        format!("POST /a HTTP/1.1\r\nhost: {NAME}\r\nconnection: close, mine\r\nmine: 1\r\nte: trailers\r\ntransfer-encoding: chunked");
+    let answer = send_raw(node.server.authority(), format!("{head}\r\n\r\n0005;note=a\r\nhello\r\n0\r\n\r\n").as_bytes()).to_lowercase();
+    assert!(answer.starts_with("http/1.1 200") && !answer.contains("mine") && !answer.contains("keep-alive"), "{answer}");
+    let [seen] = &origin.seen()[..] else { panic!("{:?}", origin.seen()) };
+    assert_eq!(
+        (&seen.body[..], ["connection", "mine", "te"].map(|name| seen.header(name)).concat()),
+        (&b"5\r\nhello\r\n0\r\n\r\n"[..], String::new())
+    );
+}
+
+#[test]
+fn nobody_gets_anothers_page_and_no_secret_is_stored_or_passed_on() {
+    let origin = Origin::start(|seen, wire| match seen.path.as_str() {
+        "/login" => wire.respond(200, &format!("{FRESH}|set-cookie: user={}", seen.header("user")), ""),
+        "/varies" => wire.respond(200, "cache-control: public, max-age=600|vary: cookie", ""),
+        _ => wire.respond(200, FRESH, seen.header("cookie") + &seen.header("authorization")),
+    });
+    let nodes = origin.network();
+    for (node, user) in nodes.iter().zip(["ada", "bob", "eve"]) {
+        assert_eq!(get_with(node, "/login", &[("user", user)]).header("set-cookie"), format!("user={user}"));
+        assert!(["cookie", "authorization"].iter().all(|name| get_with(node, "/me", &[(name, user)]).text() == user));
+    }
+    assert_eq!([(); 2].map(|()| how(&get_with(&nodes[0], "/varies", &[("cookie", "secret")])) == "hit"), [false, true]);
+    assert!(!String::from_utf8_lossy(&std::fs::read(nodes[0].data.join("cache/0.data")).unwrap()).contains("secret"));
+    let before = origin.count();
+    for key in [nodes[0].admin_key(), nodes[0].issue(&["read"]), ROOT.to_owned()] {
+        get_with(&nodes[0], "/me", &[("authorization", &format!("Bearer {key}"))]).problem(400);
+    }
+    assert_eq!(origin.count(), before);
+}
+
+#[test]
+fn a_stranger_cannot_purge_and_a_url_has_few_variants() {
+    let origin = Origin::start(|_, wire| wire.respond(200, &format!("{FRESH}|vary: kind"), ""));
+    let node = Node::locked_with(&["--origin", &origin.flag()]);
+    let is_hit = |kind: usize| how(&get_with(&node, "/a", &[("kind", &kind.to_string())])) == "hit";
+    assert!(!(0..17).any(is_hit) && (1..17).all(is_hit) && !is_hit(0));
+    let status = |key: &str| node.ask(key, "POST", &format!("/-/purges?url=http://{NAME}/b")).status;
+    let keys = ["read", "write:other.example.org", &format!("write:{NAME}")].map(|may| node.issue(&[may]));
+    assert_eq!((status(""), keys.map(|key| status(&key))), (401, [403, 403, 200]));
+    let stranger = Voice::new([7; 32]).to(&node);
+    for (base, path, status) in [(&stranger, "purges", 403), (&stranger, "cache", 403), (&node.url(""), "purges", 404)] {
+        assert_eq!(send("POST", &format!("{base}/gossip/{path}"), &[], Some(br#"{"stamps":{},"lists":{}}"#)).status, status, "{path}");
+    }
+    assert!(is_hit(0));
+}
+
+#[test]
+fn a_guest_is_no_home_and_its_purges_are_its_own() {
+    let (origin, version) = Origin::with_versions();
+    let founder = Node::locked_with(&["--origin", &origin.flag()]);
+    let invitation = founder.as_admin("POST", "/invitations?owner=ada").json();
+    let guest = Node::start(&["--join", invitation["invitation"].as_str().unwrap(), "--origin", &origin.flag()]);
+    eventually("the two have met", || [&founder, &guest].iter().all(|node| alive(node) == 2));
+    let pages = |node: &Node| (0..8).map(|number| get(node, &format!("/{number}")).text()).collect::<String>();
+    assert_eq!((pages(&founder), pages(&guest), origin.count()), ("0".repeat(8), "0".repeat(8), 16));
+    version.raise();
+    assert_eq!(purge(&guest, "/&prefix=true"), [""; 0]);
+    assert_eq!((pages(&guest), pages(&founder)), ("1".repeat(8), "0".repeat(8)));
+}
