@@ -1,0 +1,211 @@
+"""Starts origins and caches on loopback. Each is a context manager, and writes no access log unless it is an origin."""
+
+import contextlib
+import http.client
+import http.server
+import json
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+NAME = "www.example.org"
+KEY = "root:a-secret-for-measurements"
+ADMIN = {"Authorization": f"Bearer {KEY}", "Accept": "application/json"}
+PORTS = iter(range(20_000, 30_000))
+
+
+def wait_until(claim):
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            if claim():
+                return
+        except (OSError, http.client.HTTPException):
+            pass
+        assert time.monotonic() < deadline, "it did not happen in a minute"
+        time.sleep(0.005)
+
+
+def free_port():
+    """A port below those that the system gives to outgoing connections, so it stays free while its node is down."""
+    for port in PORTS:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+
+
+class Connection(http.client.HTTPConnection):
+    def __init__(self, port):
+        super().__init__("127.0.0.1", port, timeout=120)
+
+    def ask(self, method, path, headers, body=None):
+        """The response has its body in `data`, and the seconds until its first byte in `wait`."""
+        start = time.monotonic()
+        self.request(method, path, body, headers)
+        response = self.getresponse()
+        first = response.read(1)
+        response.wait = time.monotonic() - start
+        response.data = first + response.read()
+        if response.length:
+            raise http.client.IncompleteRead(response.data)
+        return response
+
+    def get(self, path, **headers):
+        return self.ask("GET", path, {"Host": NAME, **headers})
+
+
+def get(port, path, **headers):
+    return Connection(port).get(path, **headers)
+
+
+class Server:
+    """Processes with a folder. `ports` are those for clients."""
+
+    def __enter__(self):
+        self.folder, self.processes, self.ports = Path(tempfile.mkdtemp(prefix="cache-")), {}, [free_port()]
+        self.folder.chmod(0o755)
+        try:
+            self.start()
+            wait_until(lambda: not socket.create_connection(("127.0.0.1", self.ports[0])).close())
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        self.stop()
+        shutil.rmtree(self.folder)
+
+    def spawn(self, number, *command, **more):
+        self.processes[number] = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, **more)
+
+    def stop(self):
+        for process in self.processes.values():
+            process.terminate()
+            process.wait()
+
+    def nginx(self, http, server, workers="auto"):
+        paths = "".join(f"{kind}_temp_path {self.folder}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+        (self.folder / "nginx.conf").write_text(
+            f"daemon off; worker_processes {workers}; pid {self.folder}/pid; events {{ worker_connections 1000; }}"
+            f"http {{ {paths} sendfile on; keepalive_requests 100000000; access_log off; {http}"
+            f"server {{ listen 127.0.0.1:{self.ports[0]}; {server} }} }}"
+        )
+        self.spawn(0, "nginx", "-e", "/dev/null", "-c", self.folder / "nginx.conf")
+
+
+class Files(Server):
+    """An origin. Files under /slow/ come at 1 MiB a second, and every path under /any/ has the same 1 KiB."""
+
+    def start(self):
+        self.root = self.folder / "root"
+        (self.root / "slow").mkdir(parents=True)
+        self.nginx(
+            "log_format bytes $body_bytes_sent;",
+            f"root {self.root}; access_log {self.folder}/log bytes; location / {{ expires 1h; }} location /mirror/ {{ autoindex on; }}"
+            f"location /slow/ {{ expires 1h; limit_rate 1m; }} location /any/ {{ access_log off; expires 1h; return 200 {'x' * 1024}; }}",
+            workers=1,
+        )
+
+    def sent(self):
+        """The size of each body since the last call. A cache may still be fetching, so it waits for a quiet second."""
+        log, size = self.folder / "log", None
+        while size != (size := log.stat().st_size):
+            time.sleep(1)
+        sizes = list(map(int, log.read_text().split()))
+        log.write_text("")
+        return sizes
+
+
+class Application(Server):
+    """An origin whose `answer(path)` returns the headers and the body."""
+
+    def __init__(self, answer):
+        self.answer = answer
+
+    def start(self):
+        answer = self.answer
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
+
+            def do_GET(self):
+                headers, body = answer(self.path)
+                self.send_response_only(200)
+                for name, value in {**headers, "Content-Length": len(body)}.items():
+                    self.send_header(name, value)
+                self.end_headers()
+                self.wfile.write(body)
+
+        class Threads(http.server.ThreadingHTTPServer):
+            request_queue_size = 256
+
+            def handle_error(self, *_):
+                """A node that is killed resets its connections."""
+
+        self.server = Threads(("127.0.0.1", self.ports[0]), Handler)
+        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+
+    def stop(self):
+        self.server.shutdown()
+
+
+class Cache(Server):
+    def __init__(self, origin, *options):
+        self.origin, self.options = f"127.0.0.1:{origin.ports[0]}", options
+
+
+class Nginx(Cache):
+    name = "nginx"
+
+    def start(self):
+        self.nginx(
+            f"proxy_cache_path {self.folder}/cache keys_zone=all:16m; upstream origin {{ server {self.origin}; keepalive 32; }}",
+            "location / { proxy_pass http://origin; proxy_cache all; proxy_cache_lock on; proxy_http_version 1.1;"
+            f"proxy_set_header Connection ''; {''.join(self.options)} }}",
+        )
+
+
+class Varnish(Cache):
+    name = "Varnish"
+
+    def start(self):
+        flags = "-F", "-j", "none", "-n", self.folder, "-s", "malloc,2g", "-b", self.origin
+        self.spawn(0, "varnishd", "-a", f"127.0.0.1:{self.ports[0]}", *flags, stderr=subprocess.DEVNULL)
+
+
+class Nodes(Cache):
+    """Three nodes of a closed network."""
+
+    name, binary, count = "three nodes", None, 3
+
+    def start(self):
+        self.ports += [free_port() for _ in range(self.count - 1)]
+        for number in range(self.count):
+            self.run(number, *(["--join", f"http://127.0.0.1:{self.ports[0]}"] if number else []))
+        wait_until(lambda: all(self.status(number)["live_members"] == self.count for number in range(self.count)))
+
+    def run(self, number, *more):
+        flags = "--listen", f"127.0.0.1:{self.ports[number]}", "--data", self.folder / str(number), "--log", "error"
+        key = dict(zip(("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET"), KEY.split(":")))
+        self.spawn(number, self.binary, "node", *flags, "--origin", f"{NAME}=http://{self.origin}", *self.options, *more, env=os.environ | key)
+        wait_until(lambda: self.status(number))
+
+    def status(self, number):
+        return json.loads(Connection(self.ports[number]).ask("GET", "/status", ADMIN).data)
+
+    def kill(self, number):
+        self.processes[number].kill()
+        self.processes[number].wait()
+
+    def stop(self):
+        for number in self.processes:
+            self.kill(number)
+
+
+class OneNode(Nodes):
+    name, count = "one node", 1
