@@ -15,6 +15,7 @@ mod owners;
 mod placement;
 mod purges;
 mod relays;
+mod releases;
 mod scenarios;
 mod second_copy;
 mod strong;
