@@ -18,6 +18,7 @@ pub mod messages;
 pub mod placement;
 pub mod range;
 pub mod readiness;
+pub mod site;
 pub mod size;
 pub mod status;
 pub mod time;
