@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use actix_web::body::{BodyStream, BoxBody};
 use actix_web::http::header::{self, HeaderValue};
-use actix_web::http::{ConnectionType, StatusCode};
+use actix_web::http::{ConnectionType, StatusCode, Version};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::purge::PurgeTarget;
 use gossip_cdn_server::body::{Body, GivenUp};
@@ -21,8 +21,8 @@ use crate::reply::respond;
 use crate::request::Request;
 use crate::rules::storing::{self, MAX_GROUPS};
 use crate::rules::{Head, forwarding};
-use crate::status::Failure;
-use crate::upstream::Response;
+use crate::status::CacheError;
+use crate::upstream::{Response, Upload};
 
 /// A WebSocket is closed if its client sends nothing for a day.
 const WEBSOCKET: ClientTimeout = ClientTimeout { idle: Duration::from_hours(24), rate: 0 };
@@ -34,24 +34,29 @@ pub(crate) fn has_body(client: &HttpRequest) -> bool {
 
 impl Request {
     /// Passes the request on. If it has changed something, the cache drops what is outdated before the client learns of it.
-    pub(crate) async fn bypass(self: &Rc<Self>, client: &HttpRequest, payload: Payload) -> Result<HttpResponse, Failure> {
-        let body = has_body(client).then(|| Body::new(client, payload, self.worker.service.settings.client_timeout));
-        let exchange = Rc::clone(self).exchange(body.clone(), forwarding::stated_length(client.headers()));
+    pub(crate) async fn bypass(self: &Rc<Self>, client: &HttpRequest, payload: Payload) -> Result<HttpResponse, CacheError> {
+        let mut body = Body::new(client, payload, self.worker.service.settings.client_timeout);
+        let (length, is_http2) = (forwarding::stated_length(client.headers()), client.version() == Version::HTTP_2);
+        // In HTTP/2, only the frames show whether a request without a length has a body.
+        let first =
+            if is_http2 && length.is_none() { body.next().await.filter(|chunk| !chunk.as_ref().is_ok_and(Bytes::is_empty)) } else { None };
+        let upload = (first.is_some() || has_body(client)).then(|| stream::iter(first).chain(body.clone()).boxed_local());
+        let (is_pending, exchange) = (upload.is_some() && !is_http2, Rc::clone(self).exchange(upload, length));
         // A write takes effect even if its client leaves, so it has a task of its own.
         let response =
-            if self.method.is_safe() { exchange.await } else { actix_rt::spawn(exchange).await.unwrap_or(Err(Failure::Truncated)) };
+            if self.method.is_safe() { exchange.await } else { actix_rt::spawn(exchange).await.unwrap_or(Err(CacheError::Truncated)) };
         let is_refused = !response.as_ref().is_ok_and(|response| response.head.status.is_success());
-        if let Some((given_up, body)) = client.conn_data::<GivenUp>().zip(body).filter(|_| is_refused) {
+        if let Some(given_up) = client.conn_data::<GivenUp>().filter(|_| is_pending && is_refused) {
             given_up.hold(body);
         }
         response.map(|response| self.pass_on(response))
     }
 
-    async fn exchange(self: Rc<Self>, body: Option<Body>, length: Option<u64>) -> Result<Response, Failure> {
+    async fn exchange(self: Rc<Self>, body: Option<Upload>, length: Option<u64>) -> Result<Response, CacheError> {
         let response = match body {
             Some(body) => self.upload(body, length).await?,
             None => {
-                let mut headers = self.headers.clone();
+                let mut headers = self.own_headers();
                 length.map(|zero| headers.insert(header::CONTENT_LENGTH, zero.into()));
                 self.ask_origin(Lane::Passing, &self.method, &headers).await?
             }
@@ -79,7 +84,7 @@ impl Request {
     }
 
     /// Joins the client's connection to one with the origin, if the origin agrees to a WebSocket.
-    pub(crate) async fn tunnel(&self, client: &HttpRequest, payload: Payload) -> Result<HttpResponse, Failure> {
+    pub(crate) async fn tunnel(&self, client: &HttpRequest, payload: Payload) -> Result<HttpResponse, CacheError> {
         let (response, upgraded) = self.upgrade().await?;
         let Some(upgraded) = upgraded else {
             let mut refusal = self.pass_on(response);

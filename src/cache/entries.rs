@@ -46,7 +46,8 @@ pub(crate) struct Entry {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Body {
-    Inline(Bytes),
+    /// The bytes, and their hash.
+    Inline(Bytes, Id),
     Sliced(Slices),
 }
 
@@ -90,6 +91,18 @@ pub(crate) struct Entries {
     locks: Vec<Mutex<()>>,
 }
 
+impl Body {
+    pub(crate) fn inline(bytes: Bytes) -> Self {
+        Self::Inline(bytes.clone(), Id::of([bytes]))
+    }
+
+    /// Bodies with the same id have the same bytes.
+    pub(crate) fn id(&self) -> Id {
+        let (Self::Inline(_, id) | Self::Sliced(Slices { id, .. })) = self;
+        *id
+    }
+}
+
 impl Entry {
     /// Whether it answers a request with those headers.
     pub(crate) fn matches(&self, request: &HeaderMap) -> bool {
@@ -106,7 +119,7 @@ impl Entry {
     }
 
     fn inline(&self) -> &[u8] {
-        if let Body::Inline(bytes) = &self.body { bytes } else { &[] }
+        if let Body::Inline(bytes, _) = &self.body { bytes } else { &[] }
     }
 
     fn row(&self) -> Row {
@@ -133,7 +146,7 @@ impl Entry {
         }
         let inline = (inline <= bodies.len()).then(|| bodies.split_to(inline))?;
         let head = Head::new(StatusCode::from_u16(status).ok()?, headers, times.0, times.1);
-        Some(Self { head, variant, number, targets, body: slices.map_or(Body::Inline(inline), Body::Sliced) })
+        Some(Self { head, variant, number, targets, body: slices.map_or_else(|| Body::inline(inline), Body::Sliced) })
     }
 }
 
@@ -271,7 +284,7 @@ mod tests {
         head.headers.insert(HeaderName::from_static("b"), HeaderValue::from_bytes(b"\xfc\xff").unwrap());
         let entry = |body| Arc::new(Entry { head: head.clone(), variant: Id(u128::MAX), number: PurgeNumber(7), targets: vec![], body });
         let sliced = Body::Sliced(Slices { id: Id(1), length: Some(9), validator: None });
-        let read = decode(encode(&[entry(Body::Inline("x\ny".into())), entry(sliced), entry(Body::Inline("z".into()))]).into()).unwrap();
+        let read = decode(encode(&[entry(Body::inline("x\ny".into())), entry(sliced), entry(Body::inline("z".into()))]).into()).unwrap();
         assert_eq!(
             read.iter().map(|entry| (entry.inline(), entry.length().unwrap())).collect::<Vec<_>>(),
             [(&b"x\ny"[..], 3), (b"", 9), (b"z", 1)]

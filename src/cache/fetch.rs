@@ -21,7 +21,7 @@ use crate::id::Id;
 use crate::origins::Lane;
 use crate::request::Request;
 use crate::rules::{Head, conditions, storing};
-use crate::status::{Failure, Status};
+use crate::status::{CacheError, Status};
 use crate::upstream::{Chunks, Response};
 
 /// The most slashes in a path that is stored. Each is a prefix that a purge can name.
@@ -49,7 +49,7 @@ pub(crate) enum Fetched {
 
 impl Fetch {
     /// Gives the result to the request that began the fetch. If its client leaves, the fetch goes on while others wait.
-    pub(crate) async fn run_while_awaited(self, mut leader: oneshot::Sender<Result<Fetched, Failure>>) {
+    pub(crate) async fn run_while_awaited(self, mut leader: oneshot::Sender<Result<Fetched, CacheError>>) {
         let flight = Arc::clone(&self.lead.flight);
         let deserted = async {
             leader.closed().await;
@@ -62,7 +62,7 @@ impl Fetch {
     }
 
     /// Returns when the headers of the response have arrived.
-    async fn run(mut self) -> Result<Fetched, Failure> {
+    async fn run(mut self) -> Result<Fetched, CacheError> {
         let mut response = self.send().await;
         let is_about_another = |Response { head, .. }: &Response, old: &Entry| {
             head.status == StatusCode::NOT_MODIFIED && !conditions::confirms(head, &old.head)
@@ -71,7 +71,7 @@ impl Fetch {
             response = self.send().await;
         }
         let response = match response {
-            Ok(response) if response.head.is_server_error() && self.has_fallback => return Err(self.fail(Failure::ServerError)),
+            Ok(response) if response.head.is_server_error() && self.has_fallback => return Err(self.fail(CacheError::ServerError)),
             Ok(response) => response,
             Err(failure) => return Err(self.fail(failure)),
         };
@@ -93,10 +93,10 @@ impl Fetch {
         }
     }
 
-    async fn send(&self) -> Result<Response, Failure> {
+    async fn send(&self) -> Result<Response, CacheError> {
         let request = &self.request;
         if self.is_direct {
-            return request.ask_origin(Lane::Passing, &request.method, &request.headers).await;
+            return request.ask_origin(Lane::Passing, &request.method, &request.own_headers()).await;
         }
         let mut headers = conditions::unconditional(&request.headers);
         self.old.iter().for_each(|old| conditions::add_validators(&mut headers, &old.head));
@@ -109,8 +109,8 @@ impl Fetch {
         }
     }
 
-    fn fail(self, failure: Failure) -> Failure {
-        if failure == Failure::NotShared {
+    fn fail(self, failure: CacheError) -> CacheError {
+        if failure == CacheError::NotShared {
             self.request.cache().flights.on_unstorable(self.request.kind(), self.request.now());
         }
         self.lead.land(Landing::Failed(failure));
@@ -129,17 +129,29 @@ impl Fetch {
         Fetched::Entry(entry, None, Status::REVALIDATED)
     }
 
-    async fn receive(self, response: Response) -> Result<Fetched, Failure> {
+    async fn receive(self, response: Response) -> Result<Fetched, CacheError> {
+        if self.is_direct && response.head.headers.contains_key(header::CONTENT_ENCODING) {
+            // It is in a coding of this client's choice. If it could have been stored, the next request gets plain bytes.
+            match storing::may_store(&response.head, &self.request.headers) {
+                true => self.request.cache().flights.on_stored(self.request.kind()),
+                false => self.on_unstorable(&response.head).await,
+            }
+            return Ok(Fetched::NotStored(response.into()));
+        }
         let is_part = response.head.status == StatusCode::PARTIAL_CONTENT;
         let Some((head, range, slices)) = self.plan(&response) else {
             self.on_unstorable(&response.head).await;
             // The client has asked for other bytes than these.
-            return if is_part && !self.is_direct { Err(self.fail(Failure::NotShared)) } else { Ok(Fetched::NotStored(response.into())) };
+            return if is_part && !self.is_direct {
+                Err(self.fail(CacheError::NotShared))
+            } else {
+                Ok(Fetched::NotStored(response.into()))
+            };
         };
         let (cache, is_resumable) = (self.request.cache(), slices.validator.is_some());
         cache.flights.on_stored(self.request.kind());
         if slices.length == Some(0) {
-            let entry = Arc::new(self.entry(head, Body::Inline(Default::default())));
+            let entry = Arc::new(self.entry(head, Body::inline(Default::default())));
             self.save(&entry).await;
             self.lead.land(Landing::Stored(Arc::clone(&entry), None));
             return Ok(Fetched::Entry(entry, None, Status::STORED));
@@ -190,7 +202,7 @@ impl Fetch {
         let is_at_end = end.is_ok() && entry.length().is_none_or(|length| length == feeder.received);
         if let Some(slices) = entry.slices().filter(|_| is_at_end && feeder.is_storing()) {
             let body = if slices.validator.is_none() && feeder.received <= MAX_INLINE {
-                Body::Inline(feeder.next_slice().into())
+                Body::inline(feeder.next_slice().into())
             } else {
                 feeder.store_slice(entries).await;
                 Body::Sliced(Slices { length: Some(feeder.received), ..slices.clone() })

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use crate::entries::Entries;
 use crate::id::Id;
 use crate::rules::conditions::SLICE;
-use crate::status::Failure;
+use crate::status::CacheError;
 use crate::upstream::Chunks;
 
 /// How many bytes a fill reads ahead of its fastest reader.
@@ -52,7 +52,7 @@ struct Progress {
     chunks: BTreeMap<u64, Bytes>,
     /// Readers may have the bytes before this position.
     available: u64,
-    end: Option<Result<(), Failure>>,
+    end: Option<Result<(), CacheError>>,
 }
 
 /// A reader's subscription to a fill.
@@ -67,7 +67,7 @@ pub(crate) enum Next {
     /// The fill does not have these bytes in memory, or never had them.
     Absent,
     /// It has ended before them.
-    End(Result<(), Failure>),
+    End(Result<(), CacheError>),
 }
 
 /// The duty to feed a fill. Dropping it before [`Self::finish`] fails the fill.
@@ -134,9 +134,9 @@ impl Fill {
 
 impl Follower {
     /// Waits until the response has begun.
-    pub(crate) async fn opened(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn opened(&mut self) -> Result<(), CacheError> {
         let progress = self.progress.wait_for(|progress| progress.is_open || progress.end.is_some()).await;
-        progress.map_or(Err(Failure::Truncated), |progress| progress.end.filter(|_| !progress.is_open).unwrap_or(Ok(())))
+        progress.map_or(Err(CacheError::Truncated), |progress| progress.end.filter(|_| !progress.is_open).unwrap_or(Ok(())))
     }
 
     /// Waits for the bytes at a position.
@@ -148,7 +148,7 @@ impl Follower {
             self.fill.demand_rose.notify_one();
         }
         let Ok(progress) = self.progress.wait_for(|progress| position < progress.available || progress.end.is_some()).await else {
-            return Next::End(Err(Failure::Truncated));
+            return Next::End(Err(CacheError::Truncated));
         };
         match progress.end.filter(|_| position >= progress.available) {
             Some(end) => Next::End(end),
@@ -166,14 +166,14 @@ impl Progress {
 
 impl Feeder {
     /// Receives the bytes of the fill from a body that begins at `position`, and stores the complete slices.
-    pub(crate) async fn receive(&mut self, entries: &Arc<Entries>, mut chunks: Chunks, mut position: u64) -> Result<(), Failure> {
+    pub(crate) async fn receive(&mut self, entries: &Arc<Entries>, mut chunks: Chunks, mut position: u64) -> Result<(), CacheError> {
         self.fill.progress.send_modify(|progress| progress.is_open = true);
         let (end, mut limit) = (self.fill.range.end, None);
         while self.received < end {
             self.publish();
             self.wait_for_readers(position, &mut limit).await?;
             let Some(chunk) = chunks.next().await.transpose()? else {
-                return if end == u64::MAX { Ok(()) } else { Err(Failure::Truncated) };
+                return if end == u64::MAX { Ok(()) } else { Err(CacheError::Truncated) };
             };
             // An origin that ignores ranges sends bytes before and after the wanted ones.
             let offset =
@@ -222,7 +222,7 @@ impl Feeder {
     }
 
     /// Lets the readers have the rest, and tells them how the fill has ended.
-    pub(crate) fn finish(self, end: Result<(), Failure>) {
+    pub(crate) fn finish(self, end: Result<(), CacheError>) {
         self.fill.progress.send_modify(|progress| (progress.available, progress.end) = (self.received, Some(end)));
     }
 
@@ -238,7 +238,7 @@ impl Feeder {
     }
 
     /// Waits until a reader needs more. Without readers, fails when the body has reached `limit`, which it sets.
-    async fn wait_for_readers(&self, position: u64, limit: &mut Option<u64>) -> Result<(), Failure> {
+    async fn wait_for_readers(&self, position: u64, limit: &mut Option<u64>) -> Result<(), CacheError> {
         while self.has_readers() {
             *limit = None;
             if self.received < self.fill.demand.load(Ordering::Relaxed) + READ_AHEAD {
@@ -251,7 +251,7 @@ impl Feeder {
         }
         let end = self.fill.range.end;
         let limit = *limit.get_or_insert(if end.saturating_sub(position) <= SHORT_REST { end } else { (position / SLICE + 1) * SLICE });
-        if self.is_storing() && position < limit { Ok(()) } else { Err(Failure::Truncated) }
+        if self.is_storing() && position < limit { Ok(()) } else { Err(CacheError::Truncated) }
     }
 
     pub(crate) fn has_readers(&self) -> bool {
@@ -261,7 +261,7 @@ impl Feeder {
 
 impl Drop for Feeder {
     fn drop(&mut self) {
-        self.fill.progress.send_modify(|progress| progress.end = progress.end.or(Some(Err(Failure::Truncated))));
+        self.fill.progress.send_modify(|progress| progress.end = progress.end.or(Some(Err(CacheError::Truncated))));
         let mut running = self.fills.running.lock();
         running.entry(self.body).and_modify(|all| all.retain(|fill| fill.as_ptr() != Arc::as_ptr(&self.fill)));
         if running.get(&self.body).is_some_and(Vec::is_empty) {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::entries::Entry;
 use crate::fill::Fill;
 use crate::id::Id;
-use crate::status::Failure;
+use crate::status::CacheError;
 
 /// For how many milliseconds a node remembers that it could not store the response to a kind of request.
 const REMEMBERED_FOR: u64 = 60_000;
@@ -28,7 +28,7 @@ pub(crate) enum Landing {
     Stored(Arc<Entry>, Option<Arc<Fill>>),
     /// Its response is for one client only.
     NotStored,
-    Failed(Failure),
+    Failed(CacheError),
 }
 
 /// A fetch of a URL.

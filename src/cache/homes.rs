@@ -22,7 +22,7 @@ use crate::Worker;
 use crate::id::Id;
 use crate::request::{Request, Sender};
 use crate::rules::forwarding::{self, BETWEEN_NODES};
-use crate::status::Failure;
+use crate::status::CacheError;
 use crate::upstream::{Response, SILENCE};
 
 /// The path at which a home answers.
@@ -43,7 +43,7 @@ const TIMEOUT: &str = "timeout";
 
 impl Request {
     /// Gets the URL with those headers from its home. `None` if this node has to ask the origin itself.
-    pub(crate) async fn ask_home(&self, headers: &HeaderMap) -> Option<Result<Response, Failure>> {
+    pub(crate) async fn ask_home(&self, headers: &HeaderMap) -> Option<Result<Response, CacheError>> {
         for (id, home) in self.homes(self.key).await {
             let suspected = async {
                 loop {
@@ -93,17 +93,17 @@ impl Request {
     }
 
     /// `None` if the home does not help.
-    async fn call(&self, home: &Target, method: Method, is_https: bool, headers: &HeaderMap) -> Option<Result<Response, Failure>> {
+    async fn call(&self, home: &Target, method: Method, is_https: bool, headers: &HeaderMap) -> Option<Result<Response, CacheError>> {
         let (Worker { service, cache, .. }, key, sent) = (&**self.worker, self.origin.key(&self.path, is_https), self.now());
         let description = format!("{} {is_https} {} {} {}", self.origin.name, key.0, cache.purges.read().fingerprint(), self.path);
-        let mut request = service.peers.of_cache(method, self.worker.id(), home, PATH).timeout(SILENCE + INVALIDATION);
+        let mut request = service.peers.request(method, self.worker.id(), home, PATH).timeout(SILENCE + INVALIDATION);
         *request.headers_mut() = headers.clone();
         let response = request.insert_header((BETWEEN_NODES, description)).send().await.ok()?;
         let (status, headers) = (response.status(), response.headers().clone());
         match headers.get(BETWEEN_NODES)?.to_str().ok()? {
             ANSWERED => Some(Ok(Response::new((status, &headers), (sent, self.now()), response))),
-            NOT_SHARED => Some(Err(Failure::NotShared)),
-            TIMEOUT => Some(Err(Failure::Timeout)),
+            NOT_SHARED => Some(Err(CacheError::NotShared)),
+            TIMEOUT => Some(Err(CacheError::Timeout)),
             _ => None,
         }
     }
@@ -123,10 +123,10 @@ pub(crate) async fn answer(worker: Data<Worker>, call: &HttpRequest, caller: Tar
     }
     let (mut response, description) = match request.look_up().await {
         Ok((response, _)) => (response, ANSWERED),
-        Err(Failure::NotShared) => (HttpResponse::NoContent().finish(), NOT_SHARED),
-        Err(Failure::Timeout | Failure::Busy) => (HttpResponse::NoContent().finish(), TIMEOUT),
+        Err(CacheError::NotShared) => (HttpResponse::NoContent().finish(), NOT_SHARED),
+        Err(CacheError::Timeout | CacheError::Busy) => (HttpResponse::NoContent().finish(), TIMEOUT),
         // The caller may have a better connection to the origin.
-        Err(Failure::Unreachable | Failure::ServerError | Failure::Truncated | Failure::Changed) => {
+        Err(CacheError::Unreachable | CacheError::ServerError | CacheError::Truncated | CacheError::Changed) => {
             return Err(refusal("The origin has failed."));
         }
     };
@@ -140,6 +140,6 @@ fn parse(worker: Data<Worker>, call: &HttpRequest) -> Option<(Rc<Request>, u64)>
     let (origin, is_https) = (worker.cache.origin(words.next()?)?, words.next()?.parse().ok()?);
     let (key, fingerprint) = (Id(words.next()?.parse().ok()?), words.next()?.parse().ok()?);
     let path = words.next().filter(|path| forwarding::is_plain_path(path.split('?').next().unwrap_or_default()))?.to_owned();
-    let request = Request::new(worker, origin, (Method::GET, path, is_https), forwarding::end_to_end(call.headers()), Sender::Node);
+    let request = Request::new(worker, origin, (Method::GET, path, is_https), (forwarding::end_to_end(call.headers()), None), Sender::Node);
     (request.key == key).then_some((request, fingerprint))
 }

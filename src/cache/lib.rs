@@ -17,9 +17,11 @@
 //! | `homes`, `upstream`, `origins` | requests to other nodes and to origins; the limits and counters of an origin |
 //! | `entries`, `disk`, `id` | what is stored, and its eviction |
 //! | `purges` | spreading and saving purges |
+//! | `compression` | brotli and gzip, for sites too |
 //! | `status` | `Cache-Status`, and errors |
 
 mod bypass;
+mod compression;
 mod disk;
 mod entries;
 mod fetch;
@@ -57,12 +59,14 @@ use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::{identify, sender_of};
-use gossip_cdn_server::transport::Encrypted;
+use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::Service;
 use gossip_cdn_store::{HttpCache as _, Store};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use self::compression::Compression;
+pub use self::compression::Content;
 use self::disk::Disk;
 use self::entries::Entries;
 use self::fill::Fills;
@@ -87,6 +91,7 @@ pub struct Cache {
     purges: PurgeLog,
     flights: Arc<Flights>,
     fills: Arc<Fills>,
+    compression: Compression,
 }
 
 /// The cache, with the connections of one thread.
@@ -99,12 +104,21 @@ pub struct Worker {
 
 impl Cache {
     /// Opens the cache in a folder, which is created when it is first needed. It has no origins yet. `memory` is the
-    /// room for popular responses, in bytes. This blocks while it reads the index.
+    /// room for popular responses, and again for compressed ones, in bytes. This blocks while it reads the index.
     pub fn open(folder: &Path, store: &Store, memory: usize) -> io::Result<Arc<Self>> {
         let purges = PurgeLog::open(folder, store.identity().id)?;
         let entries = Entries::new(Disk::open(folder.to_owned()), store.clone(), memory);
         let (origins, has_origins, is_in_use) = Default::default();
-        Ok(Arc::new(Self { origins, has_origins, is_in_use, entries, purges, flights: Flights::new(), fills: Fills::new() }))
+        Ok(Arc::new(Self {
+            origins,
+            has_origins,
+            is_in_use,
+            entries,
+            purges,
+            flights: Flights::new(),
+            fills: Fills::new(),
+            compression: Compression::new(memory),
+        }))
     }
 
     /// Replaces the origins. `urls` has their base URLs without a final slash, by host names in lowercase.
@@ -118,6 +132,11 @@ impl Cache {
     /// The origin of a host name in lowercase.
     pub fn origin(&self, name: &str) -> Option<Arc<Origin>> {
         self.origins.read().get(name).cloned()
+    }
+
+    /// The host names that have origins.
+    pub fn names(&self) -> Vec<String> {
+        self.origins.read().keys().cloned().collect()
     }
 
     /// The origin of the host that a request names.
@@ -161,7 +180,8 @@ pub async fn serve(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpReque
         request.look_up().await
     };
     request.origin.count(answer.as_ref().map_or(Outcome::Error, |(_, status)| status.0));
-    let (mut response, Status(_, status)) = answer.map_err(status::Failure::problem)?;
+    let (response, Status(_, status)) = answer.map_err(status::CacheError::problem)?;
+    let mut response = request.worker.compress(client, response).await;
     if client.version() < Version::HTTP_11 && response.body().size() == BodySize::Stream {
         // The server would send chunks, which this client cannot read.
         response.head_mut().no_chunking(true);
@@ -182,13 +202,16 @@ fn parse(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest) -> Res
             "The origin of this host name leads back to the cache; check --origin.",
         ));
     }
-    let address = sender_of(client).address;
-    let is_proxied = client.peer_addr().is_some_and(|peer| peer.ip().to_canonical() != address.to_canonical());
-    let told = client.headers().get(header::X_FORWARDED_PROTO).filter(|_| is_proxied);
-    let is_https = told.map_or(client.conn_data::<Encrypted>().is_some(), |scheme| scheme == "https");
+    let (address, is_https) = (sender_of(client).address, is_https(client));
     let headers = forwarding::for_origin(client.headers(), &origin.name_header, address, is_https);
     let path = client.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
-    Ok(Request::new(worker, origin, (client.method().clone(), path, is_https), headers, Sender::Client))
+    Ok(Request::new(
+        worker,
+        origin,
+        (client.method().clone(), path, is_https),
+        (headers, client.headers().get(header::ACCEPT_ENCODING).cloned()),
+        Sender::Client,
+    ))
 }
 
 /// Whether a request is one that the cache of another node has sent.

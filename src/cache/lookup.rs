@@ -16,7 +16,7 @@ use crate::flights::{Flight, Landing, Lead, Role};
 use crate::id::Id;
 use crate::request::{Request, Sender};
 use crate::rules::{Reuse, conditions, storing};
-use crate::status::{Failure, Status};
+use crate::status::{CacheError, Status};
 
 /// How often a request looks for an entry or a fetch. The last two times it waits for no other request.
 const MAX_ATTEMPTS: usize = 5;
@@ -38,21 +38,23 @@ enum Mode {
 /// Why an attempt has brought no response.
 enum Setback {
     Retry(Mode),
-    Failed(Failure),
+    Failed(CacheError),
 }
 
-impl From<Failure> for Setback {
-    fn from(failure: Failure) -> Self {
+impl From<CacheError> for Setback {
+    fn from(failure: CacheError) -> Self {
         match failure {
-            Failure::Changed => Self::Retry(Mode::Shared(None)),
-            Failure::NotShared => Self::Retry(Mode::Direct),
-            Failure::Unreachable | Failure::Timeout | Failure::Busy | Failure::ServerError | Failure::Truncated => Self::Failed(failure),
+            CacheError::Changed => Self::Retry(Mode::Shared(None)),
+            CacheError::NotShared => Self::Retry(Mode::Direct),
+            CacheError::Unreachable | CacheError::Timeout | CacheError::Busy | CacheError::ServerError | CacheError::Truncated => {
+                Self::Failed(failure)
+            }
         }
     }
 }
 
 impl Request {
-    pub(crate) async fn look_up(self: &Rc<Self>) -> Result<Answer, Failure> {
+    pub(crate) async fn look_up(self: &Rc<Self>) -> Result<Answer, CacheError> {
         self.cache().purges.reconciled().await;
         let mut mode = Mode::Shared(None);
         for left in (0..MAX_ATTEMPTS).rev() {
@@ -64,7 +66,7 @@ impl Request {
                 Err(Setback::Retry(mode)) => mode,
             };
         }
-        Err(Failure::Changed)
+        Err(CacheError::Changed)
     }
 
     async fn attempt(self: &Rc<Self>, mode: Mode) -> Result<Answer, Setback> {
@@ -91,7 +93,7 @@ impl Request {
         match (setback, found.filter(|entry| self.may_replace_error(entry))) {
             (Setback::Failed(_), Some(stale)) => Ok(self.reply(&stale, None, Status::IN_PLACE_OF_ERROR).await?),
             // The request that had the error had a stale response to replace it. This one gets the error itself.
-            (Setback::Failed(Failure::ServerError), None) => Err(Setback::Retry(Mode::Alone)),
+            (Setback::Failed(CacheError::ServerError), None) => Err(Setback::Retry(Mode::Alone)),
             (setback, _) => Err(setback),
         }
     }
@@ -104,7 +106,7 @@ impl Request {
             (mode, _) => mode,
         };
         if mode == Mode::Direct && self.sender == Sender::Node {
-            return Err(Setback::Failed(Failure::NotShared));
+            return Err(Setback::Failed(CacheError::NotShared));
         }
         let lead = match self.join(mode) {
             Role::Lead(lead) => lead,
@@ -112,7 +114,7 @@ impl Request {
         };
         let (fetch, (sender, fetched)) = (self.fetch(lead, mode, found), oneshot::channel());
         actix_rt::spawn(Box::pin(fetch.run_while_awaited(sender)));
-        match fetched.await.unwrap_or(Err(Failure::Truncated))? {
+        match fetched.await.unwrap_or(Err(CacheError::Truncated))? {
             Fetched::Entry(entry, follower, status) => Ok(self.reply(&entry, follower, status).await?),
             Fetched::NotStored(response) => Ok((self.pass_on(*response), Status::NOT_STORED)),
         }

@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::id::Id;
-use crate::status::{Failure, Outcome};
+use crate::status::{CacheError, Outcome};
 
 /// The most requests in a [`Lane`] that wait for the headers of an origin's response.
 const MAX_RUNNING: usize = 256;
@@ -74,9 +74,9 @@ impl Origin {
     }
 
     /// Waits until another request may go to the origin.
-    pub(crate) async fn turn(&self, lane: Lane) -> Result<[SemaphorePermit<'_>; 2], Failure> {
+    pub(crate) async fn turn(&self, lane: Lane) -> Result<[SemaphorePermit<'_>; 2], CacheError> {
         let [admitted, running] = &self.lanes[lane as usize];
-        Ok([admitted.try_acquire().map_err(|_| Failure::Busy)?, running.acquire().await.map_err(|_| Failure::Busy)?])
+        Ok([admitted.try_acquire().map_err(|_| CacheError::Busy)?, running.acquire().await.map_err(|_| CacheError::Busy)?])
     }
 
     /// Logs why the origin has not answered, but not for every request of an outage.
@@ -114,7 +114,7 @@ mod tests {
         let mut turns: Vec<_> = (0..MAX_ADMITTED).map(|_| Box::pin(origin.turn(Lane::Caching))).collect();
         let running: Vec<_> = turns.iter_mut().filter_map(|turn| turn.now_or_never()).collect();
         assert_eq!(running.len(), MAX_RUNNING);
-        assert!(matches!(origin.turn(Lane::Caching).now_or_never(), Some(Err(Failure::Busy))));
+        assert!(matches!(origin.turn(Lane::Caching).now_or_never(), Some(Err(CacheError::Busy))));
         assert!(matches!(origin.turn(Lane::Passing).now_or_never(), Some(Ok(_))));
     }
 }

@@ -82,7 +82,7 @@ impl Worker {
         let me = self.id();
         let message = self.cache.purges.read().message(|author, _| pushes && author == me);
         let exchange = async {
-            let mut response = self.service.peers.of_cache(Method::POST, me, other, PATH).send_json(&message).await.ok()?;
+            let mut response = self.service.peers.request(Method::POST, me, other, PATH).send_json(&message).await.ok()?;
             response.json::<PurgeMessage>().limit(MAX_MESSAGE).await.ok()
         };
         let mut answer = timeout(TIMEOUT, exchange).await.ok()??;

@@ -21,7 +21,7 @@ use crate::origins::Lane;
 use crate::request::Request;
 use crate::rules::conditions::{self, SLICE};
 use crate::rules::storing;
-use crate::status::Failure;
+use crate::status::CacheError;
 use crate::upstream::{Chunks, Response};
 
 /// How often a reader fetches the same bytes before it gives up.
@@ -49,7 +49,7 @@ struct Gap {
 
 impl Reader {
     /// Makes sure that the first missing slices are coming. Returns whether there are any.
-    pub(crate) async fn prepare(&mut self) -> Result<bool, Failure> {
+    pub(crate) async fn prepare(&mut self) -> Result<bool, CacheError> {
         if self.follower.is_some() {
             return Ok(false);
         }
@@ -61,7 +61,7 @@ impl Reader {
         stream::try_unfold(self, |mut reader| async move { Ok(reader.next().await?.map(|bytes| (bytes, reader))) }).boxed_local()
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+    async fn next(&mut self) -> Result<Option<Bytes>, CacheError> {
         if self.range.is_empty() {
             return Ok(None);
         }
@@ -71,7 +71,7 @@ impl Reader {
         Ok(Some(bytes))
     }
 
-    async fn read(&mut self) -> Result<Option<Bytes>, Failure> {
+    async fn read(&mut self) -> Result<Option<Bytes>, CacheError> {
         let (entries, position) = (Arc::clone(&self.request.cache().entries), self.range.start);
         let mut fetches = 0..MAX_FETCHES;
         loop {
@@ -79,21 +79,21 @@ impl Reader {
             match next {
                 Next::Bytes(bytes) => return Ok(Some(bytes)),
                 Next::End(Ok(())) if self.slices.length.is_none() => return Ok(None),
-                Next::End(Err(failure)) if failure == Failure::Changed || self.slices.validator.is_none() => return Err(failure),
+                Next::End(Err(failure)) if failure == CacheError::Changed || self.slices.validator.is_none() => return Err(failure),
                 Next::End(_) | Next::Absent => {}
             }
             if let Some(bytes) = entries.read(self.slices.id, position, self.is_hit).await {
                 return Ok(Some(bytes));
             }
-            fetches.next().ok_or(Failure::Truncated)?;
+            fetches.next().ok_or(CacheError::Truncated)?;
             let here = position - position % SLICE;
             self.follow(entries.first_gap(self.slices.id, &self.range).filter(|gap| gap.start == here).unwrap_or(here..here + SLICE))?;
         }
     }
 
     /// Follows a fill for a run of slices, which it begins if there is none.
-    fn follow(&mut self, gap: Range<u64>) -> Result<&mut Follower, Failure> {
-        let length = self.slices.length.filter(|_| self.slices.validator.is_some()).ok_or(Failure::Truncated)?;
+    fn follow(&mut self, gap: Range<u64>) -> Result<&mut Follower, CacheError> {
+        let length = self.slices.length.filter(|_| self.slices.validator.is_some()).ok_or(CacheError::Truncated)?;
         let (range, except) = (gap.start..gap.end.min(length), self.follower.as_ref().map(|follower| &follower.fill));
         let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), except);
         if let Some(feeder) = feeder {
@@ -121,13 +121,13 @@ impl Gap {
                 Err(failure) => Err(failure),
             };
             // Some origins send less than they are asked for.
-            if end != Err(Failure::Truncated) || feeder.received == before || !feeder.has_readers() {
+            if end != Err(CacheError::Truncated) || feeder.received == before || !feeder.has_readers() {
                 break end;
             }
         };
         if end.is_ok() && self.slices.length == Some(feeder.received) {
             feeder.store_slice(entries).await;
-        } else if end == Err(Failure::Changed) {
+        } else if end == Err(CacheError::Changed) {
             let id = self.slices.id;
             entries.remove(self.request.key, move |entry| entry.slices().is_some_and(|stored| stored.id == id)).await;
         }
@@ -135,8 +135,8 @@ impl Gap {
     }
 
     /// A body with the bytes from `first` on, and the position at which it begins.
-    async fn fetch(&self, first: u64) -> Result<(Chunks, u64), Failure> {
-        let (request, headers) = (&self.request, self.headers(first).ok_or(Failure::Changed)?);
+    async fn fetch(&self, first: u64) -> Result<(Chunks, u64), CacheError> {
+        let (request, headers) = (&self.request, self.headers(first).ok_or(CacheError::Changed)?);
         // The home may have an older version than this node. Only the origin can say that this one is outdated.
         if let Some(Ok(found)) = request.ask_home(&headers).await.map(|answer| self.check(answer?, first)) {
             return Ok(found);
@@ -151,21 +151,21 @@ impl Gap {
         Some(headers)
     }
 
-    fn check(&self, Response { head, length, body }: Response, first: u64) -> Result<(Chunks, u64), Failure> {
+    fn check(&self, Response { head, length, body }: Response, first: u64) -> Result<(Chunks, u64), CacheError> {
         let found = match head.status.as_u16() {
             200 => length.map(|length| (0, length)),
             206 => conditions::content_range(&head).map(|(part, length)| (part.start, length)),
             300..400 | 404 | 410 | 416 => None,
-            _ if head.is_server_error() => return Err(Failure::ServerError),
+            _ if head.is_server_error() => return Err(CacheError::ServerError),
             // This client may have provoked the error, so the entry stays.
-            _ => return Err(Failure::NotShared),
+            _ => return Err(CacheError::NotShared),
         };
         let is_same = self.slices.validator.as_ref().is_some_and(|validator| conditions::has_validator(&head, validator));
         let (start, _) =
-            found.filter(|(start, length)| is_same && *start <= first && self.slices.length == Some(*length)).ok_or(Failure::Changed)?;
+            found.filter(|(start, length)| is_same && *start <= first && self.slices.length == Some(*length)).ok_or(CacheError::Changed)?;
         let (whole, asked) = (conditions::whole(&head), &self.request.headers);
         // A 206 need not repeat `Content-Encoding`, which the variant may depend on.
         let is_same_variant = [Id::default(), self.variant].contains(&storing::variant(&whole.headers, asked));
-        if is_same_variant && storing::may_store(&whole, asked) { Ok((body, start)) } else { Err(Failure::NotShared) }
+        if is_same_variant && storing::may_store(&whole, asked) { Ok((body, start)) } else { Err(CacheError::NotShared) }
     }
 }

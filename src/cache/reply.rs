@@ -14,13 +14,15 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_schema::range::Selection;
 use gossip_cdn_server::request::Proxied;
 
+use crate::compression::Content;
 use crate::entries::{Body, Entry};
 use crate::fill::{Fill, Follower};
 use crate::lookup::Answer;
 use crate::reader::Reader;
 use crate::request::Request;
+use crate::rules::codings;
 use crate::rules::conditions::{self, SLICE};
-use crate::status::{Failure, Outcome, Status};
+use crate::status::{CacheError, Outcome, Status};
 use crate::upstream::{Chunks, Response};
 
 impl Request {
@@ -37,7 +39,7 @@ impl Request {
         entry: &Arc<Entry>,
         follower: Option<Follower>,
         mut status: Status,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, CacheError> {
         let (head, length, mut headers) = (&entry.head, entry.length(), entry.head.headers.clone());
         headers.insert(header::AGE, (head.age(self.now()) / 1000).into());
         if conditions::is_not_modified(head, &self.headers) {
@@ -61,7 +63,7 @@ impl Request {
         let size = length.map(|_| range.end - range.start);
         let body = match &entry.body {
             _ if self.method == Method::HEAD => streamed(size, stream::empty().boxed_local()),
-            Body::Inline(bytes) => BoxBody::new(bytes.slice(in_memory(&range))),
+            Body::Inline(bytes, _) => BoxBody::new(bytes.slice(in_memory(&range))),
             Body::Sliced(slices) => {
                 let is_hit = status.0 != Outcome::Miss;
                 let mut reader =
@@ -72,7 +74,11 @@ impl Request {
                 streamed(size, reader.into_stream())
             }
         };
-        Ok((respond(code, headers, body), status))
+        let mut response = respond(code, headers, body);
+        if let Some(length) = length.filter(|length| codings::is_compressible(&head.headers, *length)) {
+            response.extensions_mut().insert(Content(entry.body.id(), length));
+        }
+        Ok((response, status))
     }
 
     /// Answers with a response that is not stored.

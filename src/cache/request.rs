@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix_web::http::Method;
-use actix_web::http::header::HeaderMap;
+use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::web::Data;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
@@ -32,6 +32,8 @@ pub(crate) struct Request {
     pub(crate) is_https: bool,
     /// The headers as they go to the origin.
     pub(crate) headers: HeaderMap,
+    /// The client's `Accept-Encoding`, for responses that are only passed on.
+    codings: Option<HeaderValue>,
     pub(crate) sender: Sender,
     pub(crate) key: Id,
 }
@@ -41,16 +43,23 @@ impl Request {
         worker: Data<Worker>,
         origin: Arc<Origin>,
         (method, path, is_https): (Method, String, bool),
-        headers: HeaderMap,
+        (headers, codings): (HeaderMap, Option<HeaderValue>),
         sender: Sender,
     ) -> Rc<Self> {
-        Rc::new(Self { key: origin.key(&path, is_https), worker, origin, method, path, is_https, headers, sender })
+        Rc::new(Self { key: origin.key(&path, is_https), worker, origin, method, path, is_https, headers, codings, sender })
     }
 
     /// This request as the cache sends it to renew or complete an entry.
     pub(crate) fn on_behalf_of_all(&self, entry: &Entry) -> Rc<Self> {
         let (line, headers) = ((Method::GET, self.path.clone(), self.is_https), storing::on_behalf_of_all(&entry.head, &self.headers));
-        Self::new(Data::clone(&self.worker), Arc::clone(&self.origin), line, headers, self.sender)
+        Self::new(Data::clone(&self.worker), Arc::clone(&self.origin), line, (headers, None), self.sender)
+    }
+
+    /// The headers for a response that is expected to be for this client alone, so that the origin may compress it.
+    pub(crate) fn own_headers(&self) -> HeaderMap {
+        let mut headers = self.headers.clone();
+        self.codings.clone().map(|codings| headers.insert(header::ACCEPT_ENCODING, codings));
+        headers
     }
 
     pub(crate) fn cache(&self) -> &Cache {

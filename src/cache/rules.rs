@@ -6,8 +6,10 @@
 //! | `freshness` | the age and the lifetime of a response, and when it may be reused | RFC 9111 section 4, RFC 5861 |
 //! | `storing` | what may be stored, for which requests, and in which groups | RFC 9111 section 3, RFC 9875 |
 //! | `conditions` | validators, conditional requests and ranges | RFC 9110 sections 13 and 14 |
+//! | `codings` | what is compressed, and how | RFC 9110 sections 8.4 and 12.5.3 |
 //! | `forwarding` | what is removed from and added to a message on its way | RFC 9110 section 7.6, RFC 8586 |
 
+pub(crate) mod codings;
 pub(crate) mod conditions;
 mod fields;
 pub(crate) mod forwarding;

@@ -38,7 +38,7 @@ impl Status {
 
 /// Why a request has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum CacheError {
     /// There is no connection to the origin, or it has ended without a valid response.
     Unreachable,
     /// The origin has stayed silent.
@@ -55,7 +55,7 @@ pub(crate) enum Failure {
     NotShared,
 }
 
-impl Failure {
+impl CacheError {
     /// The response for a client.
     pub(crate) fn problem(self) -> Problem {
         let (status, kind, detail) = match self {
@@ -72,8 +72,8 @@ impl Failure {
     }
 }
 
-impl From<Failure> for std::io::Error {
-    fn from(failure: Failure) -> Self {
+impl From<CacheError> for std::io::Error {
+    fn from(failure: CacheError) -> Self {
         Self::other(format!("the response from an origin broke off: {}", failure.problem().kind()))
     }
 }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use actix_web::error::PayloadError;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_server::body::Body as ClientBody;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::origins::Lane;
 use crate::request::Request;
 use crate::rules::{Head, forwarding};
-use crate::status::Failure;
+use crate::status::CacheError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an origin may stay silent, before its response or within it. nginx waits as long.
@@ -37,7 +37,9 @@ const KEPT: Duration = Duration::from_secs(4);
 const BUFFER: usize = 128 << 10;
 
 /// The body of a response.
-pub(crate) type Chunks = LocalBoxStream<'static, Result<Bytes, Failure>>;
+pub(crate) type Chunks = LocalBoxStream<'static, Result<Bytes, CacheError>>;
+/// The body of a client's request.
+pub(crate) type Upload = LocalBoxStream<'static, Result<Bytes, PayloadError>>;
 type Outgoing = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A response from an origin or a home.
@@ -72,8 +74,8 @@ impl Response {
     ) -> Self {
         let length = if status == StatusCode::NO_CONTENT { Some(0) } else { forwarding::stated_length(headers) };
         let body = stream::try_unfold(body, |mut body| async move {
-            let next = timeout(SILENCE, body.next()).await.map_err(|_| Failure::Timeout)?;
-            Ok(next.transpose().map_err(|_| Failure::Truncated)?.map(|chunk| (chunk, body)))
+            let next = timeout(SILENCE, body.next()).await.map_err(|_| CacheError::Timeout)?;
+            Ok(next.transpose().map_err(|_| CacheError::Truncated)?.map(|chunk| (chunk, body)))
         });
         Self { head: Head::new(status, forwarding::end_to_end(headers), sent, received), length, body: body.fuse().boxed_local() }
     }
@@ -81,7 +83,7 @@ impl Response {
 
 impl Request {
     /// Sends a request without a body to the origin.
-    pub(crate) async fn ask_origin(&self, lane: Lane, method: &Method, headers: &HeaderMap) -> Result<Response, Failure> {
+    pub(crate) async fn ask_origin(&self, lane: Lane, method: &Method, headers: &HeaderMap) -> Result<Response, CacheError> {
         let asking = async {
             let (_turn, sent) = (self.origin.turn(lane).await?, self.now());
             let response = match self.send(method, headers, Outgoing::default()).await {
@@ -89,14 +91,14 @@ impl Request {
                 Err(has_connected) if has_connected && method.is_safe() => self.send(method, headers, Outgoing::default()).await,
                 response => response,
             };
-            Ok(self.response(response.map_err(|_| Failure::Unreachable)?, sent))
+            Ok(self.response(response.map_err(|_| CacheError::Unreachable)?, sent))
         };
-        timeout(SILENCE, asking).await.unwrap_or(Err(Failure::Timeout))
+        timeout(SILENCE, asking).await.unwrap_or(Err(CacheError::Timeout))
     }
 
     /// Sends this request to the origin with the client's body, of that length if it is known.
-    pub(crate) async fn upload(&self, body: ClientBody, length: Option<u64>) -> Result<Response, Failure> {
-        let (mut headers, active, sent) = (self.headers.clone(), Rc::new(Cell::new(Instant::now())), self.now());
+    pub(crate) async fn upload(&self, body: Upload, length: Option<u64>) -> Result<Response, CacheError> {
+        let (mut headers, active, sent) = (self.own_headers(), Rc::new(Cell::new(Instant::now())), self.now());
         match length {
             Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
             None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
@@ -112,24 +114,24 @@ impl Request {
         // The connection's task runs on this thread too.
         tokio::select! {
             response = self.send(&self.method, &headers, StreamBody::new(SendWrapper::new(frames)).boxed_unsync()) => {
-                Ok(self.response(response.map_err(|_| Failure::Unreachable)?, sent))
+                Ok(self.response(response.map_err(|_| CacheError::Unreachable)?, sent))
             }
-            () = silence => Err(Failure::Timeout),
+            () = silence => Err(CacheError::Timeout),
         }
     }
 
     /// Asks the origin for a WebSocket. If it agrees, the connection comes with the response.
-    pub(crate) async fn upgrade(&self) -> Result<(Response, Option<hyper::upgrade::Upgraded>), Failure> {
+    pub(crate) async fn upgrade(&self) -> Result<(Response, Option<hyper::upgrade::Upgraded>), CacheError> {
         let (mut headers, sent) = (self.headers.clone(), self.now());
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         let asking = async {
             let _turn = self.origin.turn(Lane::Passing).await?;
-            let mut response = self.send(&Method::GET, &headers, Outgoing::default()).await.map_err(|_| Failure::Unreachable)?;
+            let mut response = self.send(&Method::GET, &headers, Outgoing::default()).await.map_err(|_| CacheError::Unreachable)?;
             let upgraded = hyper::upgrade::on(&mut response).await.ok();
             Ok((self.response(response, sent), upgraded))
         };
-        timeout(SILENCE, asking).await.unwrap_or(Err(Failure::Timeout))
+        timeout(SILENCE, asking).await.unwrap_or(Err(CacheError::Timeout))
     }
 
     /// The error says whether there was a connection.

@@ -1,11 +1,13 @@
 //! The `bucket` command: lists, creates and removes buckets, and changes their settings.
 
+pub(crate) mod site;
 mod versions;
 
 use std::str::FromStr;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
 use gossip_cdn_schema::size::Size;
@@ -154,6 +156,24 @@ impl KeyRef {
     pub(super) fn pages(&self, recursive: bool) -> Pages {
         Pages::of(&format!("/-/buckets/{}", self.bucket), self.prefix(), recursive)
     }
+
+    /// All keys in that folder and below it.
+    pub(super) async fn keys(&self, client: &Client) -> Result<Vec<String>, CommandError> {
+        let (mut pages, mut keys) = (self.pages(true), Vec::new());
+        while let Some(page) = pages.next(client).await? {
+            keys.extend(entries(&page, "objects").filter_map(|object| object["key"].as_str()).map(str::to_owned));
+        }
+        Ok(keys)
+    }
+}
+
+/// Deletes objects, several at a time. One that is gone already is no error.
+pub(super) async fn delete_keys(client: &Client, bucket: &str, keys: impl Iterator<Item = &String>) -> Result<(), CommandError> {
+    let delete = async |key: &String| match client.perform(Method::DELETE, &path_of(bucket, key)).await {
+        Err(CommandError::NotFound(_)) => Ok(()),
+        deleted => deleted.map(drop),
+    };
+    stream::iter(keys).map(&delete).buffer_unordered(16).try_collect().await
 }
 
 fn name(text: &str) -> Result<String, String> {
@@ -284,6 +304,7 @@ fn readers(bucket: &Value, is_locked: bool) -> String {
     match (bucket["public"] == true, prefixes.is_empty()) {
         (true, _) => format!("public{listable}"),
         (false, false) => format!("public under {prefixes}{listable}"),
+        (false, true) if bucket["site"] == true => "site".to_owned(),
         (false, true) => (if is_locked { "private" } else { "open" }).to_owned(),
     }
 }

@@ -244,9 +244,14 @@ impl Client {
     /// Sends a request without a body that changes something, and waits for a successful answer. Tries again while the
     /// node is unavailable.
     pub(crate) async fn perform(&self, method: Method, path: &str) -> Result<ClientResponse, CommandError> {
+        self.persist(|| self.write(method.clone(), path).send_body("")).await
+    }
+
+    /// The same for any request, which `send` makes for each attempt.
+    pub(crate) async fn persist(&self, send: impl Fn() -> SendClientRequest) -> Result<ClientResponse, CommandError> {
         let mut attempts = 1..CHANGE_ATTEMPTS;
         loop {
-            let response = self.answer(self.write(method.clone(), path).send_body("")).await?;
+            let response = self.answer(send()).await?;
             match busy(&response).filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE && attempts.next().is_some()) {
                 Some(pause) => tokio::time::sleep(pause).await,
                 None if response.status().is_success() => return Ok(response),

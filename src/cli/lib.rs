@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `address`, `client` | how nodes and blobs are named; HTTP to a node |
 //! | `credentials`, `login`, `connector` | which key is sent, saved keys, and the connections that may carry a key |
-//! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists and buckets |
+//! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists, buckets and sites |
 //! | `network`, `doctor`, `placement`, `scrub` | members, diagnosis, replication settings, checking all payloads |
 //! | `health`, `recover` | files that lack copies, and their older versions; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
@@ -41,6 +41,7 @@ mod scrub;
 mod shares;
 
 use address::NodeUrl;
+use bucket::site;
 use clap::Subcommand;
 use credentials::Connection;
 use error::{CommandError, Tally};
@@ -76,6 +77,19 @@ pub enum ClientCommand {
     /// List, create and remove buckets, make them public or private, and set their quotas and consistency
     #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
+    /// Publish a folder as the new release of a web site, on all nodes at once; prints the site's links
+    ///
+    /// Only changed files are sent. If the command fails or is interrupted, the site stays as it was. The files _redirects
+    /// and _headers in the folder set its rules.
+    #[command(after_help = "Example: gossip-cdn publish dist/ blog --domain www.example.org\n         \
+                            gossip-cdn publish dist/ blog --preview pr-7")]
+    Publish(site::PublishArgs),
+    /// List the releases and the previews of a site
+    #[command(after_help = "Example: gossip-cdn releases blog")]
+    Releases(site::ReleasesArgs),
+    /// Make an earlier release of a site live again
+    #[command(after_help = "Example: gossip-cdn rollback blog")]
+    Rollback(site::RollbackArgs),
     /// Remove URLs from the cache that all your nodes keep in front of an origin (see `gossip-cdn node --origin`)
     #[command(after_help = "Example: gossip-cdn purge https://www.example.org/index.html\n         \
                             gossip-cdn purge https://www.example.org/news/ --prefix\n         \
@@ -182,6 +196,9 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Ls(arguments) => list::ls(&screen, arguments).await,
         ClientCommand::Rm(arguments) => list::rm(&screen, arguments).await,
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
+        ClientCommand::Publish(arguments) => site::publish(&screen, arguments).await,
+        ClientCommand::Releases(arguments) => site::releases(&screen, arguments).await,
+        ClientCommand::Rollback(arguments) => site::rollback(&screen, arguments).await,
         ClientCommand::Purge(arguments) => purge::run(&screen, arguments).await,
         ClientCommand::Versions(arguments) => list::versions(&screen, arguments).await,
         ClientCommand::Holders(arguments) => list::holders(&screen, arguments).await,

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_schema::keys::path_of;
+use gossip_cdn_schema::keys::{base_name, path_of};
 use gossip_cdn_schema::time::Span;
 use indicatif::ProgressBar;
 use serde::Deserialize;
@@ -63,6 +63,9 @@ pub struct PutArgs {
     /// and only changed files are sent
     #[arg(long, value_name = "BUCKET[/FOLDER]", conflicts_with = "json")]
     to: Option<KeyRef>,
+    /// With --to: afterwards delete the files in that folder of the bucket that were not among the given ones
+    #[arg(long, requires = "to")]
+    delete: bool,
     /// Allow anyone to read the new blobs, or with --to all files in that folder of the bucket
     #[arg(long)]
     public: bool,
@@ -140,7 +143,7 @@ struct UploadOrder {
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
-    let PutArgs { paths, to, public, expires, copies, timeout, name, hidden, json, connection } = arguments;
+    let PutArgs { paths, to, delete, public, expires, copies, timeout, name, hidden, json, connection } = arguments;
     if name.is_some() && (paths.len() != 1 || paths[0].is_dir()) {
         return Err(CommandError::Usage("--name works with exactly one file".into()));
     }
@@ -169,7 +172,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         None => upload_each(screen, &client, &order, sources, json).await?,
         Some(to) => {
             let (sources, is_one_file) = (sources.collect::<Result<_, _>>()?, paths.len() == 1 && !paths[0].is_dir());
-            FolderUpload { to, sources, is_one_file }.run(screen, &client, &order).await?
+            FolderUpload { to, sources, is_one_file, deletes: delete, has_hidden: hidden }.run(screen, &client, &order).await?
         }
     };
     if hidden_ones.get() > 0 {
@@ -224,8 +227,27 @@ async fn upload_each(
 }
 
 /// Whether an entry of a folder is hidden. What the user named is not.
-fn is_hidden(entry: &DirEntry) -> bool {
-    entry.depth() > 0 && entry.file_name().as_encoded_bytes().starts_with(b".")
+pub(crate) fn is_hidden(entry: &DirEntry) -> bool {
+    entry.depth() > 0 && is_hidden_name(&entry.file_name().to_string_lossy())
+}
+
+/// `.well-known` is meant for everybody (RFC 8615).
+fn is_hidden_name(name: &str) -> bool {
+    name.starts_with('.') && name != ".well-known"
+}
+
+/// Uploads the file at `path` in a local folder to the same path in a folder of a bucket. Returns its hash and its size.
+pub(crate) async fn upload_into(
+    screen: &Screen,
+    client: &Client,
+    to: &KeyRef,
+    folder: &Path,
+    path: &str,
+) -> Result<(ContentHash, u64), CommandError> {
+    let order = UploadOrder { to: Some(to.clone()), is_public: false, expires: None, copies: None, timeout: COPIES_TIMEOUT };
+    let source = file_source(&folder.join(path), Some(base_name(path).to_owned()), Some(path.to_owned()))?;
+    let size = source.size.unwrap_or_default();
+    upload_one(screen, client, &order, Ok(source)).await.map(|done| (done.stored.blake3, size))
 }
 
 fn is_standard_input(path: &Path) -> bool {

@@ -1,5 +1,5 @@
-//! Obtains and renews the node's TLS certificate for clients, using ACME (RFC 8555) with the TLS-ALPN-01 challenge (RFC
-//! 8737) on the node's own port.
+//! Obtains and renews the node's TLS certificates for clients, using ACME (RFC 8555) with the TLS-ALPN-01 challenge
+//! (RFC 8737) on the node's own port. Each name has its own, which the nodes of an owner share (`sharing`).
 //!
 //! 1. The node starts and runs without waiting for the certificate authority. Plain HTTP clients and other nodes need
 //!    no certificate.
@@ -9,26 +9,29 @@
 //! 4. Each failure logs one line. The pause between attempts grows from `FIRST_PAUSE` to `LONGEST_PAUSE`.
 
 mod calls;
+mod certificates;
 mod issued;
+pub(crate) mod sharing;
 
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::clock::Clock;
+use gossip_cdn_service::Service;
 use instant_acme::{Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy};
-use rustls::ServerConfig;
-use rustls::server::ClientHello;
-use tokio::sync::watch;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::sync::Mutex;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, sleep};
 
+pub(crate) use self::certificates::Certificates;
 use self::issued::Issued;
+use self::sharing::Question;
 
 /// The directory of Let's Encrypt.
 pub const DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -39,14 +42,20 @@ const CHALLENGE: &[u8] = b"acme-tls/1";
 const FIRST_PAUSE: Duration = Duration::from_secs(15);
 /// The longest pause. The node also reads the clock this often, because the machine may sleep or get another time.
 const LONGEST_PAUSE: Duration = Duration::from_hours(1);
+/// How often a node looks for new names, and at first how often it asks the node that orders a certificate.
+const LOOK: Duration = Duration::from_millis(500);
+/// How long a node waits before it first asks about a name, so that it has met the others and they know the name.
+const MEETING: Duration = Duration::from_secs(3);
+/// After this time, a node stops waiting for a home that does not manage to get the certificate.
+const TAKEOVER: Duration = Duration::from_mins(10);
 /// How long the authority may take to check the name, and to issue the certificate. A guess.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_mins(2));
 
-/// Which certificate to get, and where.
+/// Which certificates to get, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AcmeSettings {
-    /// The host name, in lower case.
-    pub name: String,
+    /// The node's own host names, in lower case. Those of its sites and origins get certificates too.
+    pub names: Vec<String>,
     /// The URL of the authority's directory.
     pub directory: String,
 }
@@ -71,68 +80,49 @@ enum AcmeError {
     Clock,
 }
 
-#[derive(Debug, Default)]
-struct Configs {
-    for_clients: Option<Arc<ServerConfig>>,
-    /// When the certificate for clients expires.
-    until: Option<WallTime>,
-    /// Set while the authority checks the name.
-    for_authority: Option<Arc<ServerConfig>>,
-}
-
-/// The certificates that a [`Renewer`] has at the moment.
-#[derive(Debug, Clone)]
-pub struct Renewed(watch::Receiver<Configs>);
-
-impl Renewed {
-    /// How to answer that client; `None` while there is no certificate for it.
-    pub fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
-        let is_authority = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
-        let configs = self.0.borrow();
-        if is_authority { configs.for_authority.clone() } else { configs.for_clients.clone() }
-    }
-
-    /// When the certificate for clients expires. While there is none, this is the start of 1970, as if it had expired.
-    pub fn expiry(&self) -> WallTime {
-        self.0.borrow().until.unwrap_or(WallTime(0))
+/// Keeps the certificates of all names valid. `names` tells those besides the node's own, which may change. It runs for
+/// ever, on a thread with a local task set: an arbiter.
+pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, names: impl Fn() -> Vec<String>) {
+    let (service, account, mut running) = (Rc::new(service), Rc::default(), BTreeMap::<String, JoinHandle<()>>::new());
+    loop {
+        certificates.set_names(names());
+        let names = certificates.names();
+        running.extract_if(.., |name, _| !names.contains(name)).for_each(|(_, task)| task.abort());
+        for name in names {
+            let (certificates, service, account) = (Arc::clone(&certificates), Rc::clone(&service), Rc::clone(&account));
+            running
+                .entry(name.clone())
+                .or_insert_with(|| actix_rt::spawn(Box::pin(Renewer { name, certificates, service, account }.run())));
+        }
+        sleep(LOOK).await;
     }
 }
 
-/// Gets a certificate, and renews it.
-#[derive(Debug)]
-pub struct Renewer {
-    settings: AcmeSettings,
-    /// Each authority has its own, so that the certificate of one for tests is not taken for a real one.
-    folder: PathBuf,
-    issued: Option<Issued>,
-    configs: watch::Sender<Configs>,
+/// Gets the certificate of one name, and renews it.
+struct Renewer {
+    name: String,
+    certificates: Arc<Certificates>,
+    service: Rc<Service>,
+    /// Held while the node's account is looked up or made.
+    account: Rc<Mutex<()>>,
 }
 
 impl Renewer {
-    /// Begins with the certificate in that data folder, if there is one.
-    pub fn new(settings: AcmeSettings, data: &Path) -> (Self, Renewed) {
-        let folder = data.join("acme").join(format!("{:.16}", blake3::hash(settings.directory.as_bytes()).to_hex().as_str()));
-        let (configs, renewed) = watch::channel(Configs::default());
-        let mut renewer = Self { settings, folder, issued: None, configs };
-        match fs::read(renewer.file()).and_then(|pem| Issued::read(&pem)) {
-            Ok(issued) => renewer.show(issued),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(file = %renewer.file().display(), "replacing an unusable certificate: {error}"),
+    async fn run(self) {
+        let (name, mut pause) = (self.name.as_str(), FIRST_PAUSE);
+        if self.service.settings.is_locked {
+            sleep(MEETING).await;
         }
-        (renewer, Renewed(renewed))
-    }
-
-    /// Runs for ever, on a thread with a local task set: an arbiter.
-    pub async fn run(mut self) {
-        let AcmeSettings { name, directory } = self.settings.clone();
-        let mut pause = FIRST_PAUSE;
         loop {
             while !self.until_due().is_zero() {
                 sleep(self.until_due().min(LONGEST_PAUSE)).await;
             }
-            tracing::info!(name, directory, "requesting a certificate");
+            if !self.wait_for_turn().await {
+                continue;
+            }
+            tracing::info!(name, directory = self.certificates.settings.directory, "requesting a certificate");
             let renewed = self.renew().await;
-            let valid_until = self.issued.as_ref().map(|issued| rfc3339(issued.until));
+            let valid_until = self.certificates.issued(name).map(|issued| rfc3339(issued.until));
             if let Err(fault) = renewed {
                 tracing::error!(name, valid_until, "cannot get a certificate: {fault}; retrying in {} s", pause.as_secs());
                 sleep(pause).await;
@@ -144,34 +134,57 @@ impl Renewer {
         }
     }
 
-    /// The file of the certificate and its key.
-    fn file(&self) -> PathBuf {
-        self.folder.join(format!("{}.pem", self.settings.name))
+    /// Returns true when this node is to order, and false when it has taken another node's certificate.
+    async fn wait_for_turn(&self) -> bool {
+        let start = Instant::now();
+        loop {
+            let answers = sharing::ask_all(&self.service, &self.question(None)).await;
+            let newest = answers.iter().filter_map(|(answer, _)| Issued::read(answer.pem.clone()?).ok()).max_by_key(|issued| issued.until);
+            if let Some(issued) = newest.filter(|new| self.certificates.issued(&self.name).is_none_or(|own| new.until > own.until)) {
+                tracing::info!(name = self.name, valid_until = rfc3339(issued.until), "got a certificate from another node");
+                self.install(issued).await;
+                return false;
+            }
+            if !answers.iter().any(|(answer, ranks_first)| answer.is_ordering || *ranks_first && start.elapsed() < TAKEOVER) {
+                return true;
+            }
+            sleep(LOOK.max(start.elapsed() / 10)).await;
+        }
+    }
+
+    fn question(&self, challenge: Option<Vec<u8>>) -> Question {
+        Question { name: self.name.clone(), directory: self.certificates.settings.directory.clone(), challenge }
     }
 
     fn until_due(&self) -> Duration {
-        Duration::from_millis(self.issued.as_ref().map_or(0, |issued| issued.due.0.saturating_sub(Clock::new().now().wall.0)))
+        Duration::from_millis(self.certificates.issued(&self.name).map_or(0, |issued| issued.due.0.saturating_sub(crate::wall().0)))
     }
 
-    fn show(&mut self, issued: Issued) {
-        self.configs.send_modify(|configs| (configs.for_clients, configs.until) = (Some(Arc::clone(&issued.config)), Some(issued.until)));
-        self.issued = Some(issued);
-    }
-
-    async fn renew(&mut self) -> Result<(), AcmeError> {
-        let pem = calls::with_client(|client| Box::pin(self.order(client))).await;
-        self.configs.send_modify(|configs| configs.for_authority = None);
-        let pem = pem?.into_bytes();
-        self.show(Issued::read(&pem).map_err(AcmeError::Unusable)?);
-        if let Err(fault) = keep(self.file(), pem).await {
+    async fn install(&self, issued: Issued) {
+        let pem = issued.pem.clone().into_bytes();
+        self.certificates.change(&self.name, |slot| slot.issued = Some(Arc::new(issued)));
+        if let Err(fault) = keep(self.certificates.file(&self.name), pem).await {
             tracing::error!("the new certificate is in use, but could not be saved and will be lost on restart: {fault}");
         }
-        if self.until_due().is_zero() { Err(AcmeError::Clock) } else { Ok(()) }
+    }
+
+    async fn renew(&self) -> Result<(), AcmeError> {
+        self.certificates.change(&self.name, |slot| slot.is_ordering = true);
+        let pem = calls::with_client(|client| Box::pin(self.order(client))).await;
+        let renewed = match pem.and_then(|pem| Issued::read(pem).map_err(AcmeError::Unusable)) {
+            Ok(issued) => {
+                self.install(issued).await;
+                if self.until_due().is_zero() { Err(AcmeError::Clock) } else { Ok(()) }
+            }
+            Err(error) => Err(error),
+        };
+        self.certificates.change(&self.name, |slot| (slot.is_ordering, slot.proof) = (false, None));
+        renewed
     }
 
     /// Orders a certificate. Returns its key and its chain, as PEM.
     async fn order(&self, client: Box<dyn HttpClient>) -> Result<String, AcmeError> {
-        let names = [Identifier::Dns(self.settings.name.clone())];
+        let names = [Identifier::Dns(self.name.clone())];
         let mut order = self.account(client).await?.new_order(&NewOrder::new(&names)).await?;
         self.prove(&mut order).await?;
         let key = order.finalize().await?;
@@ -180,23 +193,24 @@ impl Renewer {
 
     /// The account of this node's key. The authority makes one if it knows none (RFC 8555 section 7.3.1).
     async fn account(&self, client: Box<dyn HttpClient>) -> Result<Account, AcmeError> {
-        let file = self.folder.join("account.key");
+        let (_lock, file) = (self.account.lock().await, self.certificates.folder.join("account.key"));
         if !file.exists() {
             keep(file.clone(), Key::generate_pkcs8()?.1.secret_pkcs8_der().to_vec()).await?;
         }
         let der = fs::read(&file).map_err(|error| AcmeError::File(file.clone(), error))?;
         let key = Key::from_pkcs8_der(der.as_slice().into()).map_err(|error| AcmeError::File(file, io::Error::other(error)))?;
         let key = (key, rustls::pki_types::PrivateKeyDer::Pkcs8(der.into()));
-        Ok(Account::builder_with_http(client).create_from_key(key, self.settings.directory.clone()).await?.0)
+        Ok(Account::builder_with_http(client).create_from_key(key, self.certificates.settings.directory.clone()).await?.0)
     }
 
-    /// Shows the authority that the name leads to this node, unless it remembers that.
+    /// Shows the authority that the name leads to this node or another of its owner, unless it remembers that.
     async fn prove(&self, order: &mut Order) -> Result<(), AcmeError> {
         let mut authorizations = order.authorizations();
         if let Some(mut asked) = authorizations.next().await.transpose()?.filter(|asked| asked.status == AuthorizationStatus::Pending) {
             let mut challenge = asked.challenge(ChallengeType::TlsAlpn01).ok_or(AcmeError::NoChallenge)?;
-            let proof = issued::proof(&self.settings.name, challenge.key_authorization().digest().as_ref()).map_err(AcmeError::Unusable)?;
-            self.configs.send_modify(|configs| configs.for_authority = Some(proof));
+            let question = self.question(Some(challenge.key_authorization().digest().as_ref().to_vec()));
+            self.certificates.answer(&question);
+            sharing::ask_all(&self.service, &question).await;
             challenge.set_ready().await?;
         }
         let polled = order.poll_ready(&POLLING).await;

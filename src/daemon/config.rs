@@ -117,8 +117,12 @@ pub struct NodeConfig {
     pub public_url: Option<String>,
     /// The files of the certificate for clients, and of its key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The certificate that the node gets by itself instead. Without either, clients speak plain HTTP only.
+    /// The certificates that the node gets by itself instead. Without either, clients speak plain HTTP only.
     pub acme: Option<AcmeSettings>,
+    /// For how long browsers are to use only HTTPS for sites and origins.
+    pub hsts: Option<Duration>,
+    /// Where to listen for plain HTTP, only to redirect it to HTTPS.
+    pub redirect_from: Option<SocketAddr>,
     /// The cluster.
     pub cluster: String,
     /// The group or broadcast address of heartbeats on the local network; none are exchanged if `None`.
@@ -234,7 +238,13 @@ impl NodeConfig {
                 (None, None) => None,
                 _ => return Err(ConfigError("--tls-cert and --tls-key must be used together: give both, or neither".into())),
             },
-            acme: acme_settings(flags.tls_name.or(file.tls_name), flags.acme_directory.or(file.acme_directory))?,
+            acme: acme_settings(
+                flags.acme || file.acme,
+                stronger(flags.tls_name, file.tls_name),
+                flags.acme_directory.or(file.acme_directory),
+            )?,
+            hsts: flags.hsts.or(file.hsts).map(|span| span.0),
+            redirect_from: flags.redirect_from.or(file.redirect_from),
             cluster: cluster.unwrap_or_else(|| CLUSTER.into()),
             lan,
             found: flags.found || file.found || closed,
@@ -325,7 +335,10 @@ impl NodeConfig {
             return Err(ConfigError(format!("--zone must be a name of 1 to {MAX_ZONE} bytes: choose another")));
         }
         if self.certificate.is_some() && self.acme.is_some() {
-            return Err(ConfigError("--tls-name obtains a certificate, and --tls-cert provides one: use only one of them".into()));
+            return Err(ConfigError("--tls-name and --acme obtain certificates, and --tls-cert provides one: use only one way".into()));
+        }
+        if self.redirect_from.is_some() && self.certificate.is_none() && self.acme.is_none() {
+            return Err(ConfigError("--redirect-from leads to HTTPS, which needs --acme, --tls-name or --tls-cert: add one".into()));
         }
         if self.closed && self.join.is_some() {
             return Err(ConfigError("--closed creates a network, and --join joins one: use only one of them".into()));
@@ -373,6 +386,7 @@ impl NodeConfig {
             encrypted_disks: self.encrypted_disks,
             client_timeout: self.client_timeout,
             sites: self.sites.clone(),
+            own_names: hosts::own(self, &advertised.url),
         }
     }
 }
@@ -457,19 +471,19 @@ fn bootstraps(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs)
     Ok(None)
 }
 
-/// The certificate that the node is to get by itself.
-fn acme_settings(name: Option<String>, directory: Option<String>) -> Result<Option<AcmeSettings>, ConfigError> {
-    let Some(name) = name else {
-        return directory.map_or(Ok(None), |_| Err(ConfigError("--acme-directory requires --tls-name: give both, or neither".into())));
-    };
-    if DnsName::try_from(name.as_str()).is_err() {
+/// The certificates that the node is to get by itself.
+fn acme_settings(is_wanted: bool, names: Vec<String>, directory: Option<String>) -> Result<Option<AcmeSettings>, ConfigError> {
+    if !is_wanted && names.is_empty() {
+        return directory.map_or(Ok(None), |_| Err(ConfigError("--acme-directory requires --tls-name or --acme: give one of them".into())));
+    }
+    if let Some(name) = names.iter().find(|name| DnsName::try_from(name.as_str()).is_err()) {
         return Err(ConfigError(format!("--tls-name {name:?} is not a host name: use one such as cdn.example.org")));
     }
     let directory = directory.unwrap_or_else(|| acme::DIRECTORY.into());
     if !directory.parse::<awc::http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
         return Err(ConfigError(format!("--acme-directory {directory:?} is not an https:// URL: use one such as {}", acme::DIRECTORY)));
     }
-    Ok(Some(AcmeSettings { name: name.trim_end_matches('.').to_ascii_lowercase(), directory }))
+    Ok(Some(AcmeSettings { names: names.iter().map(|name| hosts::normal(name)).collect(), directory }))
 }
 
 /// Checks the name of the cluster and those of hosts.
@@ -564,7 +578,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_ordered_for_a_host_name_and_by_https() {
-        let settings = AcmeSettings { name: "cdn.example.org".into(), directory: acme::DIRECTORY.into() };
+        let settings = AcmeSettings { names: vec!["cdn.example.org".into()], directory: acme::DIRECTORY.into() };
         assert_eq!(with_file("tls_name = \"CDN.example.org.\"", "").unwrap().acme, Some(settings));
         for bad in ["10.0.0.1", "*.example.org", "../a", "a.example:443", "a.example --tls-cert c --tls-key k"] {
             assert!(resolve(&format!("--tls-name {bad}")).unwrap_err().contains("--tls-name"), "{bad}");

@@ -15,6 +15,7 @@ mod archive;
 pub mod config;
 mod demo;
 mod enrolment;
+mod https;
 mod open_files;
 mod origins;
 mod remote_tier;
@@ -35,13 +36,14 @@ use actix_web::App;
 use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
+use futures_util::future::join_all;
 use gossip_cdn_cache::{Cache, Worker};
 use gossip_cdn_http as http;
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreError, node};
 use gossip_cdn_runtime::driver::{self, Driver, Handle};
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
-use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key};
+use gossip_cdn_runtime::peers::{Peers, Transfers, own_key};
 use gossip_cdn_runtime::relays::{Relay, keep_standbys};
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::certificate::Certificate;
@@ -53,6 +55,7 @@ use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::shutdown::Shutdown;
+use gossip_cdn_service::sites::Sites;
 use gossip_cdn_service::{Service, Settings, jobs};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Trimmer, Writer};
 use tokio::sync::oneshot;
@@ -61,9 +64,10 @@ use tokio_util::task::TaskTracker;
 
 pub use self::demo::{RunningDemo, run_demo};
 pub use self::restore::{RestoreArgs, RestoreError, Restored, restore};
-use crate::acme::{Renewed, Renewer};
+use crate::acme::Certificates;
 use crate::address::{Advertised, Contacts};
 use crate::config::{LISTEN, NodeConfig};
+use crate::https::Https;
 use crate::restore::marker::Marker;
 
 /// How long the remaining requests may take after the server has stopped accepting connections.
@@ -138,6 +142,8 @@ pub struct RunningNode {
     /// Where it listens.
     pub address: SocketAddr,
     server: ServerHandle,
+    /// The server of `--redirect-from`.
+    redirector: Option<ServerHandle>,
     streams: Streams,
     shutdown: Shutdown,
     driver: Handle,
@@ -209,7 +215,7 @@ impl RunningNode {
         self.streams.end();
         // After this, the server only waits for bytes in flight. If the driver has ended, no client waits for it.
         self.driver.conclude().await.ok();
-        self.server.stop(true).await;
+        join_all(self.redirector.iter().chain([&self.server]).map(|server| server.stop(true))).await;
         self.tasks.close();
         drop(tokio::time::timeout(COMMITS, self.tasks.wait()).await);
         if self.driver.leave().await.is_ok() {
@@ -267,6 +273,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let certificate = certificate.map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
     let listener = serve::listen(config.listen.unwrap_or(LISTEN)).map_err(StartError::Listen)?;
     let port = listener.local_addr()?.port();
+    let redirector = config.redirect_from.map(|address| https::redirect_from(address, port)).transpose();
+    let redirector = redirector.map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")));
     let restored = Marker::at_start(&dir)?;
     let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir)).await?;
@@ -311,21 +319,32 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
     settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &arbiters[0].handle())).unwrap_or_default();
     let tasks = TaskTracker::new();
-    let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
+    let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
     let cache = origins::open(&config, &dir, &store).await?;
     let stores = (&store, scrub, Arc::clone(&cache));
-    let (server, streams, service) = serve(&config, (listener, certificate, renewed), settings, stores, &handle, &tasks, health)?;
-    let (shutdown, purging, followed) = (service().shutdown, service.clone(), Arc::clone(&cache));
-    spawn_on(&arbiters[0].handle(), move || async move { Worker::new(followed, Data::new(purging())).follow_purges().await });
-    spawn_on(&arbiters[0].handle(), move || origins::reload(config, cache));
-    spawn_on(&arbiters[0].handle(), move || jobs::expire(service()));
+    let (server, streams, service) = serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
+    let shutdown = service().shutdown;
+    spawn_on(&arbiters[0].handle(), move || run_jobs(config, service, cache, renewed));
     let expiring = store.clone();
     spawn_on(&arbiters[0].handle(), move || jobs::expire_covered_payloads(expiring));
-    if let Some(renewer) = renewer {
-        spawn_on(&arbiters[0].handle(), move || renewer.run());
-    }
     tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
-    Ok(RunningNode { id, address, server, streams, shutdown, driver: handle, ended, tasks, arbiters, store, writer })
+    Ok(RunningNode { id, address, server, redirector, streams, shutdown, driver: handle, ended, tasks, arbiters, store, writer })
+}
+
+/// The background jobs that need the service or the HTTP cache.
+async fn run_jobs(config: NodeConfig, service: impl Fn() -> Service, cache: Arc<Cache>, renewed: Option<Arc<Certificates>>) {
+    let shared = Data::new(service());
+    if let Some(certificates) = renewed {
+        let (sites, cache) = (Arc::clone(&shared.sites), Arc::clone(&cache));
+        actix_rt::spawn(acme::run(certificates, service(), move || names_of_visitors(&sites, &cache)));
+    }
+    let worker = Worker::new(Arc::clone(&cache), Data::clone(&shared));
+    tokio::join!(Box::pin(jobs::expire(service())), worker.follow_purges(), origins::reload(config, cache), shared.follow_domains());
+}
+
+/// The host names of all sites and origins.
+fn names_of_visitors(sites: &Sites, cache: &Cache) -> Vec<String> {
+    [sites.names(None), cache.names()].concat()
 }
 
 /// The admin key of a locked node. A node whose disk is full starts without one, because it can still serve reads.
@@ -456,7 +475,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
 
 fn serve(
     config: &NodeConfig,
-    (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Renewed>),
+    (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Arc<Certificates>>),
     settings: Settings,
     (store, scrub, cache): (&Store, Scrub, Arc<Cache>),
     driver: &Handle,
@@ -465,7 +484,7 @@ fn serve(
 ) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Clone + Send + use<>), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
-    let (advertised, max_waiting) = (settings.address.clone(), settings.max_requests);
+    let (own_names, max_waiting) = (settings.own_names.clone(), settings.max_requests);
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
     let (own_service, proxies) = (service.clone(), config.trusted_proxies.clone());
     let relay = Relay::new(driver.clone(), config.relay_rate);
@@ -481,14 +500,18 @@ fn serve(
         config.password(),
     ));
     let streams = state.streams.clone();
-    let public_host = config.public_url.as_deref().and_then(host_of);
-    let certified_host = config.acme.as_ref().map(|acme| acme.name.clone());
-    let hosts = Hosts::new(config.hosts.iter().cloned().chain(host_of(&advertised)).chain(public_host).chain(certified_host));
+    let hosts = Hosts::new(own_names);
     let origins = Origins::new(config.allow_origin.iter().chain(&config.public_url).cloned());
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
-    let tls = tls::chooser(store, Data::clone(&peers), certificate, renewed);
+    let (first, origins) = (service(), Arc::clone(&cache));
+    // No request under a site's name may reach an API, so the names are read before the first one.
+    first.refresh_domains().map_err(StartError::Unreadable)?;
+    renewed.iter().for_each(|certificates| certificates.set_names(names_of_visitors(&first.sites, &cache)));
+    let (sites, https) = (Arc::clone(&first.sites), Data::new(Https { certificates: renewed.clone(), hsts: config.hsts }));
+    let is_for_visitors = move |name: &str| origins.origin(name).is_some() || sites.find(|| Some(name.to_owned())).is_some();
+    let tls = tls::chooser(store, Data::clone(&peers), certificate, renewed, is_for_visitors);
     let app = move || {
         // Each server thread makes its own service, because only that thread may use it.
         let (peers, service) = (Data::clone(&peers), Data::new(service()));
@@ -498,6 +521,7 @@ fn serve(
             .app_data(service)
             .app_data(Data::new(ready.clone()))
             .app_data(guards.clone())
+            .app_data(https.clone())
             .app_data(proxies.clone())
             .app_data(state.clone())
             .app_data(state.requests.recorder())
@@ -507,7 +531,14 @@ fn serve(
             .wrap(from_fn(router::route))
             .wrap(from_fn(request::observe))
     };
-    let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls), max_waiting, tunnels: Some(tunnels) };
+    let settings = serve::Settings {
+        workers: config.workers,
+        drain: DRAIN,
+        tls: Some(tls),
+        max_waiting,
+        max_stall: config.client_timeout.idle,
+        tunnels: Some(tunnels),
+    };
     let on_connect = http::on_connect(config.client_timeout.idle);
     let server = serve::serve(listener, settings, app, move |connection, data| {
         on_connect(connection, data);
@@ -519,8 +550,8 @@ fn serve(
 }
 
 /// Tells when the certificate for clients expires, wherever it comes from.
-fn certificate_expiry(certificate: Option<Arc<Certificate>>, renewed: Option<Renewed>) -> http::CertificateExpiry {
-    Box::new(move || certificate.as_deref().map(Certificate::expiry).or_else(|| renewed.as_ref().map(Renewed::expiry)))
+fn certificate_expiry(certificate: Option<Arc<Certificate>>, renewed: Option<Arc<Certificates>>) -> http::CertificateExpiry {
+    Box::new(move || certificate.as_deref().map(Certificate::expiry).or_else(|| renewed.as_ref()?.expiry()))
 }
 
 /// The wall clock, for times that people see.

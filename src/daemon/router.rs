@@ -1,8 +1,10 @@
 //! Dispatches a request to the HTTP cache, a bucket's website, the S3 API, or the native API.
 
+use std::sync::Arc;
+
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::{Method, StatusCode};
+use actix_web::http::{Method, StatusCode, Version};
 use actix_web::middleware::Next;
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
@@ -17,15 +19,19 @@ use gossip_cdn_server::request::note;
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 
+use crate::acme::sharing;
+use crate::https::Https;
+
 /// Middleware. Origins and sites come before the APIs, because no request to their names may reach one.
 pub(super) async fn route(
     guards: Data<Guards>,
     worker: Data<cache::Worker>,
+    https: Data<Https>,
     request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
-    if cache::is_from_node(request.request()) {
-        return Box::pin(serve_cache_of_node(worker, request)).await;
+    if cache::is_from_node(request.request()) || request.path() == sharing::PATH && gossip::caller_of(request.request()).is_some() {
+        return Box::pin(serve_own_node(worker, &https, request)).await;
     }
     if request.conn_data::<Relayed>().is_some() && !Box::pin(is_between_nodes(request.request())).await {
         return Ok(request.error_response(Problem::new(
@@ -39,39 +45,72 @@ pub(super) async fn route(
         return http::admit(request, next).await;
     }
     // Other nodes name this one by its address, whatever that is.
-    if let Some(origin) = worker.cache.origin_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none()) {
-        return Box::pin(http::serve_origin(request, worker, origin)).await;
+    let origin = worker.cache.origin_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
+    if origin.is_some() || http::Site::of(request.request()).is_some() {
+        return Box::pin(serve_visitor(request, worker, origin, &https)).await;
+    }
+    if request.version() == Version::HTTP_2 {
+        // A browser reuses a connection for other names in its certificate. With this status, it opens a new one.
+        return Ok(request.error_response(Problem::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            "host",
+            "This host name needs its own connection.",
+        )));
     }
     let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else { return dispatch(&guards, request, next).await };
     let mut answer = match *request.method() {
         Method::OPTIONS => ServiceResponse::new(request.into_parts().0, cors.preflight()),
         // The native API takes no writes from other origins, so this is an unsigned request of an S3 client.
-        _ if !request.method().is_safe()
-            && guards.origins.check(request.head()).is_err()
-            && http::Site::of(request.request()).is_none() =>
-        {
-            Box::pin(s3::serve(request)).await?
-        }
+        _ if !request.method().is_safe() && guards.origins.check(request.head()).is_err() => Box::pin(s3::serve(request)).await?,
         _ => Box::pin(dispatch(&guards, request, next)).await?,
     };
     cors.apply(answer.headers_mut());
     Ok(answer)
 }
 
-async fn serve_cache_of_node(worker: Data<cache::Worker>, mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
+/// Answers what only the nodes of one owner ask each other.
+async fn serve_own_node(worker: Data<cache::Worker>, https: &Https, mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
     let (body, (request, _)) = (request.extract::<Payload>().await?, request.into_parts());
-    note(&request, |details| details.kind = RequestKind { api: "peer", operation: "cache" });
-    let answer = cache::serve_node(worker, &request, body).await.unwrap_or_else(HttpResponse::from_error);
+    let (operation, answer) = match request.path() {
+        sharing::PATH => ("certificates", sharing::answer(&request, body, https.certificates.as_deref()).await),
+        _ => ("cache", cache::serve_node(worker, &request, body).await),
+    };
+    note(&request, |details| details.kind = RequestKind { api: "peer", operation });
+    Ok(ServiceResponse::new(request, answer.unwrap_or_else(HttpResponse::from_error)))
+}
+
+/// Answers a request under the name of an origin, or else of a site.
+async fn serve_visitor(
+    mut request: ServiceRequest,
+    worker: Data<cache::Worker>,
+    origin: Option<Arc<cache::Origin>>,
+    https: &Https,
+) -> actix_web::Result<ServiceResponse> {
+    let (body, (request, _)) = (request.extract::<Payload>().await?, request.into_parts());
+    let mut answer = match (https.redirect(&request), origin) {
+        (Some(redirect), _) => redirect,
+        (None, Some(origin)) => http::serve_origin(&request, body, worker, origin).await,
+        (None, None) => serve_site(&request, &worker).await,
+    };
+    https.add_hsts(&request, &mut answer);
+    // `into_response` would drop the response's error, from which the error page is made.
     Ok(ServiceResponse::new(request, answer))
+}
+
+async fn serve_site(request: &HttpRequest, worker: &cache::Worker) -> HttpResponse {
+    let cors = s3::Cors::of(request);
+    let mut answer = match (http::Site::of(request), &cors) {
+        (_, Some(cors)) if request.method() == Method::OPTIONS => cors.preflight(),
+        (Some(site), _) => site.serve(worker).await,
+        // The name has just been removed.
+        (None, _) => HttpResponse::MisdirectedRequest().finish(),
+    };
+    cors.into_iter().for_each(|cors| cors.apply(answer.headers_mut()));
+    answer
 }
 
 async fn dispatch(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     // The boxes keep the future of all other requests small.
-    if let Some(site) = http::Site::of(request.request()) {
-        let answer = Box::pin(site.serve()).await;
-        // `into_response` would drop the response's error, from which the error page is made.
-        return Ok(ServiceResponse::new(request.into_parts().0, answer));
-    }
     if s3::is_s3(request.request()) {
         return Box::pin(s3::serve(request)).await;
     }

@@ -77,6 +77,13 @@ pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<
     Ok(())
 }
 
+/// Charges a request whose credentials mean nothing to the node to its client's share of the requests in progress.
+pub(crate) fn admit_visitor(request: &HttpRequest, service: &Service) -> Result<(), Error> {
+    let principal = if service.settings.is_locked { Principal::Anonymous } else { Principal::Everybody };
+    request::identify(request, service.identify(&principal, None, request::sender_of(request).address));
+    service.pools.admit_request(request::client_of(request)).map(|permit| request::hold(request, permit))
+}
+
 /// Checks that the client has the right on the resource, and notes who else may see the response.
 pub(crate) fn check(request: &HttpRequest, right: Right, resource: Resource<'_>) -> Result<(), Error> {
     if right == Right::Admin && !request.method().is_safe() {

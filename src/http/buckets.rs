@@ -6,15 +6,18 @@ pub(crate) mod versions;
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
+use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, Consistency, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::guard::host_name;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::documents::{Policy, PublicUploads};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
+use gossip_cdn_service::sites::SiteSettings;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{BucketUsage, KeyQuery, ListedObject};
 use serde::Deserialize;
@@ -64,6 +67,15 @@ pub(crate) struct BucketChange {
     keep_versions: Option<String>,
     /// Whether a key that may upload may also make its objects public, with the ACL `public-read`.
     public_uploads: Option<bool>,
+    /// Whether the bucket is a site with releases, as `gossip-cdn publish` makes them. `public=false` ends that too.
+    site: Option<bool>,
+    /// Host names under which all your nodes are to serve the site, separated by commas. This needs the admin right without
+    /// a bucket.
+    domain: Option<String>,
+    /// Such names to remove. This needs the same right.
+    remove_domain: Option<String>,
+    /// Only check the values, and change nothing.
+    dry_run: Option<bool>,
     /// The consistency mode. Only an empty bucket can become strong.
     #[param(inline)]
     consistency: Option<Consistency>,
@@ -155,7 +167,16 @@ pub(crate) async fn change_bucket(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     check_mode(&service, change.consistency)?;
-    service.buckets.configure(&name, |config| change.apply(config)).await?;
+    if change.domain.is_some() || change.remove_domain.is_some() {
+        auth::check(&request, Right::Admin, Resource::Node)?;
+    }
+    let apply = |config: &mut BucketConfig| change.apply(config).and_then(|()| change.apply_to_site(config, &name, &request));
+    if change.dry_run == Some(true) {
+        service.buckets.check_configure(&name, apply).await?;
+    } else {
+        service.buckets.configure(&name, apply).await?;
+        service.refresh_domains()?;
+    }
     Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
 }
 
@@ -211,6 +232,27 @@ impl BucketChange {
         config.is_eventual = self.consistency.map_or(config.is_eventual, |mode| mode == Consistency::Eventual);
         Ok(())
     }
+
+    fn apply_to_site(&self, config: &mut BucketConfig, bucket: &str, request: &HttpRequest) -> Result<(), Error> {
+        let before = config.document::<SiteSettings>();
+        let is_site = self.site.unwrap_or(before.is_some() && !(self.public == Some(false) && self.prefix.is_empty()));
+        let mut site = before.unwrap_or_default();
+        let mut removed = self.remove_domain.iter().flat_map(|names| names.split(','));
+        if let Some(name) = removed.find(|name| !site.domains.remove(*name)) {
+            return Err(Error::NotFound("no-domain", format!("This site has no domain {name}. A name from --host ends with that flag.")));
+        }
+        for name in self.domain.iter().flat_map(|names| names.split(',')) {
+            if !is_site {
+                return Err(Error::Invalid("bad-settings", "Only a site with releases can have a domain. Add site=true.".to_owned()));
+            }
+            if request.app_data::<Data<Worker>>().is_some_and(|worker| worker.cache.origin(name).is_some()) {
+                return Err(Error::Conflict("domain-taken", format!("{name} is the name of an origin. Remove it from --origin first.")));
+            }
+            auth::service_of(request)?.add_domain(&mut site, bucket, name, host_name(request.head()).as_deref())?;
+        }
+        config.set_document(is_site.then_some(&site));
+        Ok(())
+    }
 }
 
 /// Refuses a mode that this node's buckets cannot have.
@@ -243,6 +285,8 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         public: bucket.config.is_public(""),
         listable: bucket.config.is_listable || bucket.config.may_all_list(""),
         public_uploads: bucket.config.document::<PublicUploads>().is_some(),
+        site: bucket.config.document::<SiteSettings>().is_some(),
+        site_names: service.sites.names(Some(&bucket.name)),
         keep_versions: versions::kept(&bucket.config),
         public_prefixes: bucket.config.public_prefixes().into_iter().filter(|prefix| !prefix.is_empty()).collect(),
         name: bucket.name,

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::Uri;
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, post};
@@ -12,7 +11,6 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
 use gossip_cdn_schema::cache::{CacheResponse, OriginResponse, PurgeResponse};
 use gossip_cdn_server::exposition::Samples;
-use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::request::{self, Action, metrics};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
@@ -38,15 +36,14 @@ pub(crate) struct PurgeQuery {
 }
 
 /// Answers a request under the name of an origin. No API answers there, and no key is needed.
-pub async fn serve_origin(mut request: ServiceRequest, worker: Data<Worker>, origin: Arc<Origin>) -> actix_web::Result<ServiceResponse> {
-    let (body, (client, _)) = (request.extract::<Payload>().await?, request.into_parts());
-    request::note(&client, |details| details.kind = operations::on_file("cache", client.method()));
-    metrics::count_for_site(&client, &origin.name);
-    let answer = match admit(&client) {
-        Ok(()) => gossip_cdn_cache::serve(worker, origin, &client, body).await,
+pub async fn serve_origin(client: &HttpRequest, body: Payload, worker: Data<Worker>, origin: Arc<Origin>) -> HttpResponse {
+    request::note(client, |details| details.kind = operations::on_file("cache", client.method()));
+    metrics::count_for_site(client, &origin.name);
+    let answer = match admit(client) {
+        Ok(()) => gossip_cdn_cache::serve(worker, origin, client, body).await,
         Err(error) => Err(problem(&error)),
     };
-    Ok(ServiceResponse::new(client, answer.unwrap_or_else(HttpResponse::from_error)))
+    answer.unwrap_or_else(HttpResponse::from_error)
 }
 
 fn admit(client: &HttpRequest) -> Result<(), Error> {
@@ -55,10 +52,7 @@ fn admit(client: &HttpRequest) -> Result<(), Error> {
         let why = "This host name belongs to another server, which must not get a key of this network. Use the node's own address.";
         return Err(Error::Invalid("key-for-origin", why.to_owned()));
     }
-    if !service.settings.is_locked {
-        request::identify(client, (Client::Everybody, None));
-    }
-    service.pools.admit_request(request::client_of(client)).map(|permit| request::hold(client, permit))
+    auth::admit_visitor(client, service)
 }
 
 /// Purges a URL, a prefix or a group from the HTTP caches of all your nodes.

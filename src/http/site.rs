@@ -6,12 +6,13 @@
 //! 2. A folder returns its `index.html`, or a list of its files if it has no `index.html`. With `?zip`, a folder
 //!    returns a zip archive of its files.
 //! 3. Any other path gets status 404, with the bucket's `404.html` as the body if there is such an object.
+//! 4. Under a host name of its own, a bucket has further rules: see `hosts`.
 
 mod hosts;
 mod listing;
 mod zip;
 
-use actix_web::http::header;
+use actix_web::http::{StatusCode, header};
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::VersionId;
@@ -54,7 +55,7 @@ pub(crate) async fn answer(
     let Err(error @ (Error::UnknownBlob | Error::Deleted(_))) = found else { return found };
     let page = path.with_key("404.html".to_owned());
     if auth::check(request, Right::Read, page.resource()).is_ok()
-        && let Some(page) = download::as_not_found(request, service, page.id(), policy).await?
+        && let Some(page) = download::whole(request, service, page.id(), policy, StatusCode::NOT_FOUND).await?
     {
         return Ok(page);
     }

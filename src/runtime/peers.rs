@@ -147,8 +147,8 @@ impl Peers {
         request
     }
 
-    /// A request of the HTTP cache for a path at another node.
-    pub fn of_cache(&self, method: Method, from: NodeId, to: &Target, path: &str) -> ClientRequest {
+    /// A request outside the protocol core, such as one of the HTTP cache, for a path at another node.
+    pub fn request(&self, method: Method, from: NodeId, to: &Target, path: &str) -> ClientRequest {
         self.homes.request(method, from, to, path).no_decompress()
     }
 

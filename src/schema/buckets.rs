@@ -35,6 +35,10 @@ pub struct BucketResponse {
     /// For how long overwritten and deleted objects are kept: `off`, a number of days such as `30d`, or `forever`
     /// unless other lifecycle rules say otherwise.
     pub keep_versions: String,
+    /// Whether the bucket is a site with releases, whose live release everybody may read under the site's host names.
+    pub site: bool,
+    /// The host names under which this node serves the bucket.
+    pub site_names: Vec<String>,
     /// What the bucket holds, and its quota. Null unless the client has a right on the whole bucket.
     pub usage: Option<BucketUsageResponse>,
 }

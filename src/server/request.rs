@@ -125,7 +125,7 @@ pub fn identify(request: &HttpRequest, (mut client, key): (Client, Option<String
 /// Keeps a permit until the response has been sent. Until then, the connection is not closed to make room for others.
 pub fn hold(request: &HttpRequest, permit: Permit) {
     if let Some(connection) = request.conn_data::<Rc<Connection>>() {
-        connection.permit.replace(Some(permit));
+        connection.permits.borrow_mut().push(permit);
     }
 }
 
@@ -178,7 +178,7 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
     let has_capitals = !answer.response().extensions().contains::<LowercaseHeaders>();
     answer.response_mut().head_mut().set_camel_case_headers(has_capitals);
-    Ok(answer.map_body(|_, body| ResponseBody { body, sent: details.sent, _request: in_request }))
+    Ok(answer.map_body(|_, body| ResponseBody { body, sent: details.sent, request: in_request }))
 }
 
 fn sized(size: BodySize) -> Option<u64> {

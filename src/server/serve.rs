@@ -7,12 +7,13 @@
 //! | waiting for the first byte, receiving a request's headers | [`HEAD_TIMEOUT`] each |
 //! | TLS handshake | `HANDSHAKE_TIMEOUT` |
 //! | receiving a body | [`crate::timeout`] |
-//! | sending a response | `TCP_USER_TIMEOUT`, which a node sets for each connection |
+//! | sending a response | `TCP_USER_TIMEOUT`, which a node sets for each connection; in HTTP/2 also [`Settings::max_stall`] |
 //! | idle between requests | [`KEEP_ALIVE`] |
 //! | closing | [`DISCONNECT_TIMEOUT`] |
 //! | any other state outside a request | `connection::MAX_IDLE` |
 
 mod connection;
+pub mod http2;
 mod read_ahead;
 mod tunnels;
 
@@ -42,6 +43,7 @@ use tokio_rustls::LazyConfigAcceptor;
 pub(crate) use self::connection::Connection;
 use self::connection::Connections;
 pub use self::connection::ResponseBody;
+use self::http2::Frames;
 pub use self::tunnels::{Relayed, Tunnels};
 use crate::pool::Client;
 use crate::stream::Stream;
@@ -77,6 +79,8 @@ pub struct Settings {
     pub tls: Option<ChooseTls>,
     /// Most connections that have no admitted request; unlimited if `None`.
     pub max_waiting: Option<usize>,
+    /// How long the responses of an HTTP/2 connection may wait for its client. It matters only if `tls` offers HTTP/2.
+    pub max_stall: Duration,
     /// How to take part in relaying; not at all if `None`.
     pub tunnels: Option<Tunnels>,
 }
@@ -129,7 +133,7 @@ where
     <S::Service as Service<Request>>::Future: 'static,
     B: MessageBody + 'static,
 {
-    let Settings { workers, drain, tls, max_waiting, tunnels } = settings;
+    let Settings { workers, drain, tls, max_waiting, max_stall, tunnels } = settings;
     let workers = workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(2, NonZero::get)).max(1);
     let server = Server::build().disable_signals().shutdown_timeout(drain.as_secs()).workers(workers);
     let stopping = server.graceful_shutdown_signal();
@@ -139,6 +143,8 @@ where
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(HEAD_TIMEOUT)
             .client_disconnect_timeout(DISCONNECT_TIMEOUT)
+            .h2_max_concurrent_streams(http2::MAX_STREAMS)
+            .h2_max_header_list_size(http2::MAX_HEADERS)
             .graceful_shutdown_signal(move || notified(stopping.clone()))
             .on_connect_ext(move |accepted: &Accepted, data: &mut Extensions| {
                 data.insert(Rc::clone(&accepted.connection));
@@ -153,7 +159,7 @@ where
         fn_factory(move || {
             let (http, tls, tunnels, connections) = (http.new_service(()), tls.clone(), tunnels.clone(), connections.clone());
             async move {
-                let worker = Rc::new(Worker { http: http.await?, tls, tunnels, connections });
+                let worker = Rc::new(Worker { http: http.await?, tls, tunnels, connections, max_stall });
                 if let Some(tunnels) = worker.tunnels.clone() {
                     let worker = Rc::clone(&worker);
                     actix_rt::spawn(tunnels.each_relayed(move |tcp| drop(actix_rt::spawn(Rc::clone(&worker).serve(tcp, true)))));
@@ -175,6 +181,7 @@ struct Worker<H> {
     tls: Option<ChooseTls>,
     tunnels: Option<Tunnels>,
     connections: Option<Rc<Connections>>,
+    max_stall: Duration,
 }
 
 impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error = DispatchError>> Worker<H> {
@@ -184,11 +191,16 @@ impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error =
         let connection = Connection::new(self.connections.clone(), peer.map_or(Client::Everybody, |peer| Client::at(peer.ip())));
         let serving = Box::pin(async {
             let stream = self.accept(tcp, peer, is_relayed).await?;
-            match &self.tunnels {
-                Some(tunnels) if tunnels.is_for_relay(&stream) => (tunnels.relay)(stream),
-                _ => self.http.call((Accepted { stream, connection: Rc::clone(&connection), is_relayed }, Protocol::Http1, peer)).await?,
+            if let Some(tunnels) = self.tunnels.as_ref().filter(|tunnels| tunnels.is_for_relay(&stream)) {
+                (tunnels.relay)(stream);
+                return Ok(());
             }
-            Ok(())
+            let is_http2 = stream.tls().is_some_and(|tls| tls.alpn_protocol() == Some(http2::PROTOCOL));
+            let accepted = Accepted { stream, connection: Rc::clone(&connection), is_relayed, frames: is_http2.then(Frames::new) };
+            tokio::select! {
+                served = self.http.call((accepted, if is_http2 { Protocol::Http2 } else { Protocol::Http1 }, peer)) => served,
+                () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
+            }
         });
         tokio::select! {
             biased;
@@ -224,12 +236,19 @@ struct Accepted {
     stream: Stream,
     connection: Rc<Connection>,
     is_relayed: bool,
+    /// Present in HTTP/2, whose flow control limits the reading.
+    frames: Option<Frames>,
 }
 
 impl AsyncRead for Accepted {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (Self { stream, connection, .. }, before) = (&mut *self, buffer.filled().len());
-        if let Some(limit) = ready!(connection.read_ahead.poll_limit(context)) {
+        let (Self { stream, connection, frames, .. }, before) = (&mut *self, buffer.filled().len());
+        if let Some(frames) = frames {
+            ready!(Pin::new(stream).poll_read(context, buffer))?;
+            if !frames.on_read(&buffer.filled()[before..]) {
+                return Poll::Ready(Err(io::Error::other("the client has sent too many tiny frames")));
+            }
+        } else if let Some(limit) = ready!(connection.read_ahead.poll_limit(context)) {
             let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
             ready!(Pin::new(stream).poll_read(context, &mut limited))?;
             let bytes = limited.filled().len();

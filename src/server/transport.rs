@@ -34,6 +34,14 @@ impl Transport {
     }
 }
 
+/// Whether the client has used HTTPS: on this connection, or on that to a trusted proxy.
+pub fn is_https(request: &HttpRequest) -> bool {
+    let client = crate::request::sender_of(request).address;
+    let is_proxied = request.peer_addr().is_some_and(|peer| peer.ip().to_canonical() != client.to_canonical());
+    let told = request.headers().get("x-forwarded-proto").filter(|_| is_proxied);
+    told.map_or(request.conn_data::<Encrypted>().is_some(), |scheme| scheme == "https")
+}
+
 /// Notes whether a new connection is encrypted, and whether it comes from this machine.
 pub fn on_connect(connection: &Stream, data: &mut Extensions) {
     if connection.tls().is_some() {

@@ -213,6 +213,15 @@ impl Buckets {
         }
     }
 
+    /// Fails if [`Self::configure`] would refuse the change now because of the settings. Writes nothing.
+    pub async fn check_configure(&self, name: &str, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
+        self.blobs.barriers.pass().await?;
+        let before = self.bucket(name)?.ok_or(Error::UnknownBucket)?.config;
+        let mut config = before.clone();
+        change(&mut config)?;
+        config.check_change(&before, self.blobs.barriers.orders_buckets())
+    }
+
     /// Removes an empty bucket. Its settings are removed too, so unless they are the defaults, the author needs the
     /// admin right.
     pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {

@@ -12,6 +12,7 @@
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
 //! | [`multipart`], [`jobs`], [`lifecycle`] | multipart uploads; background jobs; rules of expiry |
+//! | [`sites`] | the host names of buckets, and their releases and rules |
 //! | [`pools`] | the limited resources that clients share |
 //! | [`network`] | queries about other nodes, replication and capacity |
 //! | [`health`], [`salvage`] | whether the files of the network have their copies; older versions of lost ones |
@@ -40,6 +41,7 @@ pub mod readiness;
 pub mod salvage;
 mod settings;
 pub mod shutdown;
+pub mod sites;
 
 use std::sync::Arc;
 
@@ -60,6 +62,7 @@ use self::multipart::MultipartUploads;
 use self::pools::Pools;
 pub use self::settings::Settings;
 use self::shutdown::Shutdown;
+use self::sites::Sites;
 
 /// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`.
 pub struct Service {
@@ -77,6 +80,8 @@ pub struct Service {
     pub blobs: Blobs,
     /// The buckets of this node's owner.
     pub buckets: Buckets,
+    /// The host names of buckets, and what was parsed of their releases.
+    pub sites: Arc<Sites>,
     /// The multipart uploads that began at this node.
     pub multipart: MultipartUploads,
     /// Counts the copies of all files.
@@ -110,7 +115,7 @@ impl Service {
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
-        let backups = Arc::new(Semaphore::new(1));
+        let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(Sites::new(&settings)));
         move || Self {
             peers: Peers::new(&own_key(&store), driver.routes().clone()),
             store: store.clone(),
@@ -119,6 +124,7 @@ impl Service {
             barriers: blobs.barriers.clone(),
             blobs: blobs.clone(),
             buckets: buckets.clone(),
+            sites: Arc::clone(&sites),
             multipart: multipart.clone(),
             health: health.clone(),
             auth: Arc::clone(&auth),

@@ -52,4 +52,6 @@ pub struct Settings {
     pub client_timeout: ClientTimeout,
     /// The buckets that have host names of their own, by these names in lowercase.
     pub sites: BTreeMap<String, String>,
+    /// The host names that the configuration gives the node itself, in lowercase.
+    pub own_names: Vec<String>,
 }

@@ -3,7 +3,7 @@
 mod attacks;
 mod faults;
 mod network;
-mod origin;
+pub(crate) mod origin;
 mod purges;
 mod ranges;
 mod requests;

@@ -13,4 +13,5 @@ mod cache;
 mod commands;
 mod monitoring;
 mod replication;
+mod sites;
 mod storage;

@@ -69,6 +69,13 @@ impl PurgeLog {
         open.and_then(|open| open.sync_data()).or_else(|error| self.discard(&error))
     }
 
+    /// Writes the file unless this run has done so, so that the cache survives a restart. It blocks.
+    pub(crate) fn keep_folder(&self, node: NodeId) {
+        if self.file.lock().is_none() {
+            self.take(node, |_| Vec::new()).ok();
+        }
+    }
+
     fn write_snapshot(&self, node: NodeId) -> io::Result<File> {
         let (snapshot, new) = (line(&(node, &*self.read()))?, self.folder.join("purges.new"));
         fs::create_dir_all(&self.folder)?;

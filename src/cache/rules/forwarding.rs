@@ -56,22 +56,17 @@ pub(crate) fn for_origin(request: &HeaderMap, name: &HeaderValue, client: IpAddr
     headers.insert(header::X_FORWARDED_HOST, name.clone());
     headers.insert(header::X_FORWARDED_PROTO, HeaderValue::from_static(if is_https { "https" } else { "http" }));
     HeaderValue::try_from(client.to_canonical().to_string()).map(|client| headers.insert(header::X_FORWARDED_FOR, client)).ok();
-    // Browsers list codings in many ways. With two values, a response has at most two variants for them.
+    // The cache stores plain bytes, and compresses them itself.
     headers.remove(header::ACCEPT_ENCODING);
-    if accepts(request, "gzip") {
-        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+    // HTTP/2 has a line for each cookie (RFC 9113 section 8.2.3).
+    let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).map(HeaderValue::as_bytes).collect();
+    if let Some(Ok(line)) = (cookies.len() > 1).then(|| HeaderValue::try_from(cookies.join(&b"; "[..]))) {
+        headers.insert(header::COOKIE, line);
     }
     // These are copied from the original, so that `Connection` cannot remove them.
     headers.remove(CDN_LOOP);
     request.get_all(CDN_LOOP).chain([name]).for_each(|value| headers.append(CDN_LOOP, value.clone()));
     headers
-}
-
-fn accepts(request: &HeaderMap, coding: &str) -> bool {
-    items(&joined(request, header::ACCEPT_ENCODING).unwrap_or_default()).any(|item| {
-        let (name, weight) = item.split_once(';').unwrap_or((item, "q=1"));
-        name.trim().eq_ignore_ascii_case(coding) && weight.contains(|digit| matches!(digit, '1'..='9'))
-    })
 }
 
 /// Whether a request has passed the cache of that host name already (RFC 8586).
@@ -120,11 +115,11 @@ mod tests {
             "host: b|forwarded: host=b|x-forwarded-host: b|x-forwarded-port: 1|x_forwarded_host: b",
             "x-original-url: /b|x-rewrite-url: /b|x-http-method-override: PUT|gossip-cache: b",
             "connection: x-forwarded-host, cdn-loop, mine|mine: 1|te: trailers|upgrade: b|content-length: 0",
-            "accept-encoding: br, gzip;q=0.0",
+            "accept-encoding: br, gzip",
         ] {
             assert_eq!(forwarded(lines), own, "{lines}");
         }
-        assert_eq!(forwarded("accept-encoding: deflate, GZIP;q=0.5")[0], "accept-encoding: gzip");
+        assert_eq!(forwarded("cookie: a=1|cookie: b=2")[1], "cookie: a=1; b=2");
         assert!(is_loop(&headers("cdn-loop: other, a.test"), "a.test") && !is_loop(&headers("cdn-loop: other"), "a.test"));
     }
 

@@ -2,17 +2,19 @@
 //!
 //! 1. Files keep their relative paths: `put site/ --to www/v2` stores `site/css/a.css` under the key `v2/css/a.css`.
 //! 2. A file is skipped if the object under its key already has the same size and hash, unless `--copies` is given.
-//!    Nothing is deleted from the bucket.
-//! 3. The first error stops the command. Running it again uploads the remaining files.
+//! 3. Pages are sent after all other files, and `--delete` deletes last. So no page of a live site names a file that is
+//!    not there yet.
+//! 4. The first error stops the command. Running it again uploads the remaining files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_schema::keys::escaped;
+use gossip_cdn_schema::site::is_page;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 
-use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
+use super::{AT_ONCE, UploadOrder, UploadSource, is_hidden_name, upload_one};
 use crate::Outcome;
 use crate::bucket::{self, KeyRef};
 use crate::client::Client;
@@ -29,24 +31,38 @@ pub(super) struct FolderUpload<'a> {
     pub(super) sources: Vec<UploadSource>,
     /// The user named one file, and gets its link instead of the folder's.
     pub(super) is_one_file: bool,
+    /// Whether to delete the other files in the folder.
+    pub(super) deletes: bool,
+    /// Whether hidden files were wanted. If not, none is deleted either.
+    pub(super) has_hidden: bool,
 }
 
 impl FolderUpload<'_> {
     pub(super) async fn run(&self, screen: &Screen, client: &Client, order: &UploadOrder) -> Outcome {
         let (paths, name) = (self.paths()?, &self.to.bucket);
+        if self.deletes && (self.is_one_file || paths.is_empty()) {
+            return Err(CommandError::Usage(
+                "--delete needs a folder with at least one file; `gossip-cdn bucket rm -r` deletes all".into(),
+            ));
+        }
         let mut bucket = bucket::make(client, name, None).await?;
+        if bucket["site"] == true {
+            return Err(CommandError::Conflict(format!("{name} is a site with releases; use `gossip-cdn publish FOLDER {name}`")));
+        }
         // Only an upload tells how many copies there are.
         let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
         let present =
             present.inspect_err(|error| screen.note(&format!("sending all files, because the bucket could not be listed: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
-        screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
+        let deleted = if self.deletes { format!(", {} deleted", self.delete_others(client, &paths).await?) } else { String::new() };
+        screen.note(&format!("{sent} uploaded, {} unchanged{deleted}", paths.len() - sent));
         let folder = KeyRef { bucket: name.clone(), key: self.to.prefix() };
         if order.is_public && !bucket::is_public(&bucket, &folder.key) {
             bucket = bucket::configure(screen, client, &folder, Some(true), None).await?;
         }
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
-        screen.line(&(text_of(&bucket, "url") + &escaped(&key)))?;
+        let base = bucket::site::links(client, &bucket, None).into_iter().next().unwrap_or_else(|| text_of(&bucket, "url"));
+        screen.line(&(base + &escaped(&key)))?;
         let opens_without_list = self.is_one_file || paths.contains("index.html");
         let is_public = bucket::is_public(&bucket, &key);
         if !(is_public && (opens_without_list || bucket["listable"] == true)) && client.is_locked().await? {
@@ -102,10 +118,21 @@ impl FolderUpload<'_> {
             bar.inc(source.size.unwrap_or_default());
             Ok(usize::from(differs))
         };
-        let uploads = stream::iter(&self.sources).map(&one).buffer_unordered(AT_ONCE);
-        let sent = uploads.try_fold(0, async |sum, sent| Ok(sum + sent)).await;
+        let upload = async |pages: bool| {
+            let sources = self.sources.iter().filter(|source| source.below.as_deref().is_some_and(is_page) == pages);
+            stream::iter(sources).map(&one).buffer_unordered(AT_ONCE).try_fold(0, async |sum, sent| Ok(sum + sent)).await
+        };
+        let sent = async { Ok(upload(false).await? + upload(true).await?) }.await;
         bar.finish_and_clear();
         sent
+    }
+
+    /// Deletes the files in the folder that have none of those paths, and returns their number.
+    async fn delete_others(&self, client: &Client, paths: &BTreeSet<&str>) -> Result<usize, CommandError> {
+        let (mut keys, prefix) = (self.to.keys(client).await?, self.to.prefix());
+        let is_other = |path: &str| !paths.contains(path) && (self.has_hidden || !path.split('/').any(is_hidden_name));
+        keys.retain(|key| key.strip_prefix(&prefix).is_some_and(is_other));
+        bucket::delete_keys(client, &self.to.bucket, keys.iter()).await.map(|()| keys.len())
     }
 }
 

@@ -14,8 +14,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 /// A certificate of an authority, with its key.
-#[derive(Debug)]
 pub(super) struct Issued {
+    /// The key and the chain.
+    pub(super) pem: String,
     pub(super) config: Arc<ServerConfig>,
     /// When to renew it.
     pub(super) due: WallTime,
@@ -25,12 +26,12 @@ pub(super) struct Issued {
 
 impl Issued {
     /// Reads a key and a chain of certificates.
-    pub(super) fn read(pem: &[u8]) -> io::Result<Self> {
-        let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(io::Error::other)?;
-        let key = PrivateKeyDer::from_pem_slice(pem).map_err(io::Error::other)?;
+    pub(super) fn read(pem: String) -> io::Result<Self> {
+        let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(io::Error::other)?;
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(io::Error::other)?;
         let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(io::Error::other)?;
         let (from, until) = validity(&certified)?;
-        Ok(Self { config: showing(certified, HTTP), due: WallTime(until.0 - until.0.saturating_sub(from.0) / 3), until })
+        Ok(Self { pem, config: showing(certified, HTTP), due: WallTime(until.0 - until.0.saturating_sub(from.0) / 3), until })
     }
 }
 
@@ -57,10 +58,10 @@ mod tests {
         // Times are written in another form from 2050 on.
         (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(2049, 12, 1), rcgen::date_time_ymd(2050, 3, 1));
         let certificate = wanted.self_signed(&key).unwrap().pem();
-        let issued = Issued::read((key.serialize_pem() + &certificate).as_bytes()).unwrap();
+        let issued = Issued::read(key.serialize_pem() + &certificate).unwrap();
         assert!(rfc3339(issued.due).starts_with("2050-01-30T00:00") && rfc3339(issued.until).starts_with("2050-03-01T00:00"));
         for bad in [KeyPair::generate().unwrap().serialize_pem() + &certificate, key.serialize_pem(), certificate] {
-            assert!(Issued::read(bad.as_bytes()).is_err());
+            assert!(Issued::read(bad).is_err());
         }
     }
 }

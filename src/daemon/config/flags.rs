@@ -65,11 +65,23 @@ pub struct NodeArgs {
     /// Private key for --tls-cert, as PEM
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_KEY")]
     pub(super) tls_key: Option<PathBuf>,
-    /// Obtain and renew a certificate for this host name; port 443 of that host must reach this node. By using this
-    /// flag, you accept the certificate authority's terms of service
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME")]
-    pub(super) tls_name: Option<String>,
-    /// ACME directory URL for --tls-name [default: Let's Encrypt]
+    /// Obtain and renew certificates for the host names of all sites and origins. Port 443 of each must reach this node,
+    /// or in a closed network any of your nodes. By using this flag, you accept the certificate authority's terms of
+    /// service
+    #[arg(long, env = "GOSSIP_CDN_ACME", value_parser = BoolishValueParser::new())]
+    pub(super) acme: bool,
+    /// The same, and also for this host name of the node itself; may be given several times
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME", value_delimiter = ',')]
+    #[serde(deserialize_with = "one_or_more")]
+    pub(super) tls_name: Vec<String>,
+    /// Also listen on this address, such as 0.0.0.0:80, and redirect every request there to HTTPS
+    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_REDIRECT_FROM", value_parser = parse_listen)]
+    pub(super) redirect_from: Option<SocketAddr>,
+    /// Tell browsers to use only HTTPS for sites and origins, for this time, such as 365d (HSTS)
+    #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_HSTS")]
+    #[serde(deserialize_with = "as_flag")]
+    pub(super) hsts: Option<Span>,
+    /// ACME directory URL for --acme and --tls-name [default: Let's Encrypt]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ACME_DIRECTORY")]
     pub(super) acme_directory: Option<String>,
     /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
@@ -92,7 +104,8 @@ pub struct NodeArgs {
     #[arg(long, env = "GOSSIP_CDN_NO_VOTE", value_parser = BoolishValueParser::new())]
     pub(super) no_vote: bool,
     /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a locked node accepts
-    /// any name. With =BUCKET, the name serves only that bucket, as a website. May be given several times
+    /// any name. With =BUCKET, the name serves only that bucket, as a website; *.NAME=BUCKET serves its previews.
+    /// May be given several times
     #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
     pub(super) host: Vec<String>,
     /// Serve this host name as a cache in front of another web server, such as www.example.org=http://10.0.0.5:8080.
@@ -223,6 +236,12 @@ fn as_flag<'de, D: Deserializer<'de>, T: FromStr<Err: fmt::Display>>(deserialize
     let value = serde_json::Value::deserialize(deserializer)?;
     let text = value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
     text.parse().map(Some).map_err(serde::de::Error::custom)
+}
+
+/// Parses a list of the file, which may be a single string.
+fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let value = serde_json::Value::deserialize(deserializer)?;
+    serde_json::from_value(if value.is_array() { value } else { vec![value].into() }).map_err(serde::de::Error::custom)
 }
 
 fn parse_listen(text: &str) -> Result<SocketAddr, String> {

@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 use gossip_cdn_runtime::peers::host_of;
+use gossip_cdn_service::sites::covers;
 
 use super::{ConfigError, NodeConfig};
 
@@ -21,7 +22,7 @@ pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String,
         match value.split_once('=') {
             None => hosts.push(value),
             Some((_, bucket)) if !is_bucket_name(bucket) => return refuse(&ObjectError::Bucket.to_string()),
-            Some((name, _)) if !is_base_url(&format!("http://{name}")) => {
+            Some((name, _)) if !is_base_url(&format!("http://{}", name.strip_prefix("*.").unwrap_or(name))) => {
                 return refuse("expected NAME=BUCKET, such as www.example.org=site");
             }
             Some((name, _)) if sites.contains_key(&normal(name)) => return refuse("this host name is already mapped to a bucket"),
@@ -35,7 +36,7 @@ pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String,
 pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
     let addressed = config.advertise.iter().chain(&config.public_url).filter_map(|url| host_of(url));
     let own: Vec<_> = addressed.chain(config.hosts.clone()).map(|name| normal(&name)).collect();
-    let is_own = |name: &&String| own.contains(name) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok();
+    let is_own = |name: &&String| own.iter().any(|own| covers(name, own)) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok();
     if let Some(name) = config.sites.keys().find(is_own) {
         return Err(ConfigError(format!(
             "--host: {name} is already used for the node's own API; use a different host name for the bucket"
@@ -47,6 +48,13 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
         }
         None => Ok(()),
     }
+}
+
+/// All host names that the configuration gives the node's API.
+pub(super) fn own(config: &NodeConfig, advertised: &str) -> Vec<String> {
+    let addressed = config.public_url.as_deref().into_iter().chain([advertised]).filter_map(host_of);
+    let certified = config.acme.iter().flat_map(|acme| acme.names.clone());
+    addressed.chain(certified).chain(config.hosts.clone()).map(|name| normal(&name)).collect()
 }
 
 pub(super) fn normal(name: &str) -> String {

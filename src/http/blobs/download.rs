@@ -270,17 +270,21 @@ fn subject_of<'a>(request: &HttpRequest, found: &'a Found, query: &DownloadQuery
     Subject { blob, version, modified: last_modified(found.written(), now), payload, pinned, save, in_browser, conflict, policy }
 }
 
-/// Answers 404 with the payload of a blob, whatever ranges and conditions say; `None` if the blob has no payload.
-pub(crate) async fn as_not_found(
+/// Answers with that status and the payload of a blob, whatever ranges and conditions say; `None` if the blob has no
+/// payload.
+pub(crate) async fn whole(
     request: &HttpRequest,
     service: &Service,
     blob: BlobId,
     policy: ContentPolicy,
+    status: StatusCode,
 ) -> Result<Option<HttpResponse>, Error> {
-    let Some((Found { version, ref payload, .. }, opened)) = service.read_live(blob).await? else { return Ok(None) };
+    let Some((found, opened)) = service.read_live(blob).await? else { return Ok(None) };
+    service.authorize_version(&principal(request), &found)?;
+    let Found { version, ref payload, .. } = found;
     let modified = last_modified(version.stamp, (service.wall)());
     let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, policy };
-    let mut answer = HttpResponse::NotFound();
+    let mut answer = HttpResponse::build(status);
     headers::describe(&mut answer, subject, cache_status(&opened));
     let sent = if request.method() == Method::HEAD { 0 } else { payload.size };
     let mut answer = answer.body(SizedStream::new(payload.size, Box::pin(opened.stream(0..sent))));

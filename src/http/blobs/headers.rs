@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use actix_web::HttpResponseBuilder;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
+use gossip_cdn_cache::Content;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::media::BYTES;
@@ -85,7 +86,9 @@ pub(crate) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, c
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }))
         .insert_header((header::CROSS_ORIGIN_RESOURCE_POLICY, const { HeaderValue::from_static("cross-origin") }))
         .insert_header((header::CACHE_STATUS, cache_status));
-    if conflict && policy != ContentPolicy::Site {
+    if policy == ContentPolicy::Site {
+        answer.extensions_mut().insert(Content::of_payload(payload.hash, payload.size));
+    } else if conflict {
         // The link leads to the versions.
         answer.insert_header((header::LINK, value(format_args!("</blobs/{blob}/versions>; rel=\"version-history\""))));
     }

@@ -50,7 +50,11 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
     static REFUSALS: Mutex<RateLimit> = Mutex::new(RateLimit { since: None, logged: 0, suppressed: 0 });
     // This is the path as the router sees it: `/%73hares` is `/shares`.
     let path = if request.match_info().as_str().starts_with("/shares/") { "/shares/TOKEN" } else { request.path() };
-    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).map(|host| host.get(..MAX_HOST).unwrap_or(host));
+    let host = request
+        .uri()
+        .host()
+        .or_else(|| request.headers().get(header::HOST)?.to_str().ok())
+        .map(|host| host.get(..MAX_HOST).unwrap_or(host));
     let (client, key, operation, error) =
         (details.sender.address, details.key.as_deref(), details.operation.as_deref(), details.error.as_deref());
     let rejected_key = details.rejected_key.as_deref();

@@ -25,6 +25,7 @@ use actix_web::web::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::http2::{MAX_REQUESTS, Stalls};
 use super::read_ahead::ReadAhead;
 use super::{HEAD_TIMEOUT, KEEP_ALIVE};
 use crate::pool::{Client, Permit};
@@ -57,12 +58,14 @@ pub(crate) struct Connection {
     connections: Option<Rc<Connections>>,
     /// The client of the current or last request.
     pub(crate) client: Cell<Client>,
-    /// The permit of the current request, once it is admitted.
-    pub(crate) permit: RefCell<Option<Permit>>,
+    /// The permits of the current requests that are admitted.
+    pub(crate) permits: RefCell<Vec<Permit>>,
     pub(crate) read_ahead: Rc<ReadAhead>,
     /// The bytes that were read of the current request's body.
     pub(crate) body_bytes: Cell<u64>,
-    is_in_request: Cell<bool>,
+    /// The number of requests in progress. Only HTTP/2 has several.
+    requests: Cell<usize>,
+    pub(super) stalls: Stalls,
     /// When the connection was accepted, or its last response ended.
     since: Cell<Instant>,
     /// The bytes that were read since then, up to the start of the current request.
@@ -89,7 +92,7 @@ impl Connections {
     fn sweep(&self) {
         let mut all = self.all.borrow_mut();
         all.retain(|connection| connection.strong_count() > 0);
-        let mut waiting: Vec<_> = all.iter().rev().filter_map(Weak::upgrade).filter(|open| open.permit.borrow().is_none()).collect();
+        let mut waiting: Vec<_> = all.iter().rev().filter_map(Weak::upgrade).filter(|open| open.permits.borrow().is_empty()).collect();
         let (mut kept, most) = (0, self.budget - self.budget / 8);
         if waiting.iter().map(|connection| connection.bytes()).sum::<usize>() <= most {
             return;
@@ -120,10 +123,11 @@ impl Connection {
         let connection = Rc::new(Self {
             connections,
             client: Cell::new(client),
-            permit: RefCell::default(),
+            permits: RefCell::default(),
             read_ahead: Rc::default(),
             body_bytes: Cell::new(0),
-            is_in_request: Cell::new(false),
+            requests: Cell::new(0),
+            stalls: Stalls::new(),
             since: Cell::new(Instant::now()),
             head_bytes: Cell::new(0),
             evicted: Notify::new(),
@@ -137,7 +141,7 @@ impl Connection {
 
     /// Counts bytes that were read from the client.
     pub(super) fn on_read(&self, bytes: usize) {
-        if let Some(connections) = self.connections.as_ref().filter(|_| !self.is_in_request.get()) {
+        if let Some(connections) = self.connections.as_ref().filter(|_| self.requests.get() == 0) {
             self.head_bytes.update(|before| (before + bytes).min(MAX_HEAD_BYTES));
             connections.add(bytes);
         }
@@ -145,14 +149,17 @@ impl Connection {
 
     /// Marks the start of a request, which lasts until the result is dropped.
     pub(crate) fn begin_request(self: &Rc<Self>) -> InRequest {
-        self.is_in_request.set(true);
+        self.requests.update(|requests| requests + 1);
+        if self.requests.get() > MAX_REQUESTS {
+            self.evicted.notify_one();
+        }
         self.body_bytes.set(0);
-        InRequest(Rc::clone(self))
+        InRequest { connection: Rc::clone(self), has_chunk: false }
     }
 
     /// Completes when the connection has to be closed.
     pub(super) async fn expired(&self) {
-        let idle_since = || if self.is_in_request.get() { Instant::now() } else { self.since.get() };
+        let idle_since = || if self.requests.get() > 0 { Instant::now() } else { self.since.get() };
         let idle = async {
             while idle_since().elapsed() < MAX_IDLE {
                 sleep_until(idle_since() + MAX_IDLE).await;
@@ -171,15 +178,34 @@ impl Connection {
 }
 
 /// A request in progress, from its headers to the end of its response.
-pub(crate) struct InRequest(Rc<Connection>);
+pub(crate) struct InRequest {
+    connection: Rc<Connection>,
+    /// Whether its response has a chunk that the server has not sent yet.
+    has_chunk: bool,
+}
+
+impl InRequest {
+    /// The server has asked for the next chunk, and so has sent the last one.
+    fn on_poll(&mut self, has_chunk: bool) {
+        if std::mem::replace(&mut self.has_chunk, has_chunk) {
+            self.connection.stalls.on_done(true);
+        }
+        if has_chunk {
+            self.connection.stalls.on_chunk();
+        }
+    }
+}
 
 impl Drop for InRequest {
     fn drop(&mut self) {
-        let Self(connection) = self;
-        connection.permit.take();
+        let Self { connection, has_chunk } = self;
+        if *has_chunk {
+            connection.stalls.on_done(false);
+        }
+        connection.requests.update(|requests| requests - 1);
+        connection.permits.borrow_mut().truncate(connection.requests.get());
         // A body may outlive its request. What the client still sends then has to be read and discarded.
         connection.read_ahead.close_body();
-        connection.is_in_request.set(false);
         connection.since.set(Instant::now());
         connection.head_bytes.set(0);
     }
@@ -189,7 +215,7 @@ impl Drop for InRequest {
 pub struct ResponseBody<B> {
     pub(crate) body: B,
     pub(crate) sent: SentBytes,
-    pub(crate) _request: Option<InRequest>,
+    pub(crate) request: Option<InRequest>,
 }
 
 impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
@@ -200,11 +226,12 @@ impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
     }
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        let Self { body, sent, .. } = self.get_mut();
-        Pin::new(body).poll_next(context).map_ok(|chunk| {
-            sent.add(chunk.len());
-            chunk
-        })
+        let Self { body, sent, request } = self.get_mut();
+        let next = Pin::new(body).poll_next(context);
+        let length = if let Poll::Ready(Some(Ok(chunk))) = &next { chunk.len() } else { 0 };
+        sent.add(length);
+        request.iter_mut().for_each(|request| request.on_poll(length > 0));
+        next
     }
 }
 
@@ -241,7 +268,7 @@ mod tests {
     async fn a_flood_displaces_only_itself() {
         let connections = Connections::new(64);
         let others = flood(&connections, [Client::Key(1), address(2), address(1)].into_iter(), 0);
-        others[2].permit.replace(Pool::new(1).take(address(1), 1));
+        others[2].permits.borrow_mut().extend(Pool::new(1).take(address(1), 1));
         let flooded = flood(&connections, std::iter::repeat_n(address(1), 300), 0);
         assert!((50..=62).contains(&flooded.len()), "{}", flooded.len());
         assert!(others.iter().all(|connection| is_open(connection)));

@@ -12,6 +12,7 @@ use gossip_cdn_store::Store;
 use super::documents::{Document, Policy, PublicAccessBlock};
 use crate::Error;
 use crate::auth::Denial;
+use crate::sites::SiteSettings;
 
 /// The entry that says when the bucket was created, in milliseconds since 1970. Only changed settings have it.
 const CREATED: &str = "created";
@@ -132,10 +133,14 @@ impl BucketConfig {
     pub(super) fn check_change(&self, before: &Self, may_be_strong: bool) -> Result<(), Error> {
         let (block, refuse) = (before.access_block(), |why: &str| Err(Error::BucketState(why.to_owned())));
         let opens = self.public.iter().any(|prefix| !before.has_public_prefix(prefix)) || self.is_listable && !before.is_listable;
+        let is_site = self.document::<SiteSettings>().is_some();
+        let opens = opens || is_site && before.document::<SiteSettings>().is_none();
         if block.block_acls && opens || block.block_policy && self.document::<Policy>().is_some_and(|new| Some(new) != before.document()) {
             Err(Denial::PublicAccessBlocked.into())
         } else if self.versioning.is_some() && (self.is_eventual || !may_be_strong) {
             refuse("Only a strong bucket can keep versions, and a bucket that has kept versions stays strong.")
+        } else if is_site && (self.is_eventual || !may_be_strong) {
+            refuse("Only a strong bucket can be a site with releases.")
         } else if self.document::<LockSettings>().is_some() && !self.keeps_versions() {
             refuse("Object lock needs versioning to be enabled, and to stay so.")
         } else {
@@ -145,7 +150,8 @@ impl BucketConfig {
 
     /// Resolves concurrent changes. An object is public or listable only if both say so. The lower quota applies.
     fn restricted_by(mut self, other: Self) -> Self {
-        self.other.retain(|name, policy| name != Policy::NAME || other.other.get(name) == Some(policy));
+        self.other
+            .retain(|name, policy| ![Policy::NAME, SiteSettings::NAME].contains(&name.as_str()) || other.other.get(name) == Some(policy));
         let public = self
             .public
             .union(&other.public)

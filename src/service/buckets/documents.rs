@@ -103,6 +103,7 @@ documents! {
     PublicUploads: "open-uploads",
     Encryption: "encryption",
     CorsRules: "cors",
+    crate::sites::SiteSettings: "site",
     LockSettings: LOCK,
     crate::lifecycle::Lifecycle: gossip_cdn_protocol::model::object::LIFECYCLE,
 }

@@ -34,7 +34,7 @@ impl Unconfirmed {
     }
 
     /// Fails until the node is confirmed.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<(), Error> {
         if self.0.load(Ordering::Relaxed) { Err(Error::Unconfirmed) } else { Ok(()) }
     }
 

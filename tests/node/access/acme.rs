@@ -1,16 +1,17 @@
 //! Tests that a node obtains and renews its certificate through ACME, using a local Pebble server and DNS server.
 
 use std::fs::{self, File};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use gossip_cdn_cluster::{Server, eventually, node_command, send};
+use gossip_cdn_cluster::{Node, ROOT, Server, Start, eventually, node_command, root_key_variables, send};
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::access::tls::{certify, curl};
+use crate::sites::folder::{Folder, admin};
 
 const NAME: &str = "cdn.example.test";
 
@@ -73,7 +74,11 @@ impl Authority {
 
     /// The certificates that the node shows; `None` unless a client that trusts this authority is served.
     fn shown(&self, node: &Server) -> Option<String> {
-        let (to, url) = (format!("::{}", node.authority()), format!("https://{NAME}/status"));
+        self.shown_for(node, NAME)
+    }
+
+    fn shown_for(&self, node: &Server, name: &str) -> Option<String> {
+        let (to, url) = (format!("::{}", node.authority()), format!("https://{name}/status"));
         curl(&self.path("root.pem"), &["--fail", "--noproxy", "*", "--connect-to", &to, "-o", "/dev/null", "-w", "%{certs}", &url])
     }
 }
@@ -133,4 +138,49 @@ fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
         assert_eq!(expiry(&node), 0);
         authority.stop();
     }
+}
+
+/// Passes the connections at a port to the nodes in turn, as DNS would, and skips those that are down.
+fn rotate(port: u16, nodes: &[Node]) {
+    let (listener, nodes): (_, Vec<_>) =
+        (TcpListener::bind(("127.0.0.1", port)).unwrap(), nodes.iter().map(|node| node.server.authority().to_owned()).collect());
+    std::thread::spawn(move || {
+        let servers = nodes.iter().cycle().take(10_000).filter_map(|node| TcpStream::connect(node).ok());
+        for (client, server) in listener.incoming().map_while(Result::ok).zip(servers) {
+            for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
+                std::thread::spawn(move || (std::io::copy(&mut from, &mut to).ok(), to.shutdown(Shutdown::Both).ok()));
+            }
+        }
+    });
+}
+
+#[test]
+fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_down() {
+    let (authority, names) = (Authority::start(30), ["a.example.test", "b.example.test"]);
+    let start = |more: &[&str]| {
+        let flags = [&["--acme", "--acme-directory", &authority.directory], more].concat().into_iter().map(str::to_owned).collect();
+        let trusted = ("SSL_CERT_FILE".to_owned(), authority.path("own.pem").display().to_string());
+        Node::start_with(Start { flags, variables: [root_key_variables(ROOT), vec![trusted]].concat(), ..Start::default() })
+    };
+    let mut nodes = vec![start(&["--no-bootstrap"])];
+    nodes.extend([(); 2].map(|()| start(&["--join", &nodes[0].invitation()])));
+    eventually("all nodes vote", || nodes.iter().all(|node| node.voters().len() == 3));
+    rotate(authority.checked, &nodes);
+    let folder = Folder::with(&[("status", "a page")]);
+    admin(&nodes[0], &["publish", folder.path(), "site", "--domain", names[0], "--domain", names[1]]).expect(0);
+    // Each order has a certificate of its own, so a second order would show.
+    let mut seen = std::collections::BTreeSet::new();
+    let mut wait_for = |nodes: &[Node], count: usize| {
+        eventually("all nodes show the same certificates", || {
+            let shown: Vec<_> = nodes.iter().map(|node| names.map(|name| authority.shown_for(&node.server, name))).collect();
+            seen.extend(shown.iter().flatten().flatten().cloned());
+            seen.len() >= count && shown.iter().all(|both| *both == shown[0] && both.iter().all(Option::is_some))
+        });
+        assert_eq!(seen.len(), count);
+    };
+    wait_for(&nodes, 2);
+    let answer = nodes[1].get_with("/status?a", &[("host", names[0])]);
+    assert_eq!((answer.status, answer.header("location")), (308, "https://a.example.test/status?a"));
+    nodes.remove(0);
+    wait_for(&nodes, 4);
 }

@@ -1,0 +1,67 @@
+//! Reads the folder of a site: the hashes of its files, and its rules.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_schema::site::{RULE_FILES, Rules};
+use tokio::task::spawn_blocking;
+use walkdir::WalkDir;
+
+use crate::error::CommandError;
+use crate::get::part::hash_of;
+use crate::put::is_hidden;
+use crate::screen::{Screen, printable};
+
+/// A site on the local disk.
+pub(super) struct Folder {
+    pub(super) root: PathBuf,
+    /// The hash of each file, by its path in the folder.
+    pub(super) files: BTreeMap<String, ContentHash>,
+    /// The texts of the rule files, which are valid.
+    pub(super) rules: [String; 2],
+}
+
+impl Folder {
+    pub(super) async fn read(screen: &Screen, root: PathBuf) -> Result<Self, CommandError> {
+        if !root.is_dir() {
+            return Err(CommandError::Usage(format!("{} is not a folder; give the one that your build has written", root.display())));
+        }
+        let folder = spawn_blocking(move || Self::scan(root)).await.map_err(|error| CommandError::Failed(error.to_string()))??;
+        Rules::parse(&folder.rules).map_err(|error| CommandError::Failed(printable(&folder.root.join(error).to_string_lossy())))?;
+        if folder.files.is_empty() {
+            return Err(CommandError::Failed(format!("{} has no files, so nothing was published", folder.root.display())));
+        }
+        if !folder.files.contains_key("index.html") {
+            screen.note(&format!("{} has no index.html; is it the folder that your build has written?", folder.root.display()));
+        }
+        Ok(folder)
+    }
+
+    fn scan(root: PathBuf) -> Result<Self, CommandError> {
+        let mut folder = Self { files: BTreeMap::new(), rules: Default::default(), root: root.clone() };
+        for entry in WalkDir::new(&root).into_iter().filter_entry(|entry| !is_hidden(entry)) {
+            let entry = entry.map_err(|error| CommandError::Failed(format!("cannot read the folder: {error}")))?;
+            if entry.depth() > 0 && !entry.file_type().is_dir() {
+                folder.add(entry.path(), entry.file_type().is_file())?;
+            }
+        }
+        Ok(folder)
+    }
+
+    /// A link could lead to a secret outside the folder, and a site without the file would be broken.
+    fn add(&mut self, file: &Path, is_regular: bool) -> Result<(), CommandError> {
+        let refusal = |why: &str| CommandError::of_file("publish", file, &io::Error::other(why));
+        let path = file.strip_prefix(&self.root).ok().and_then(Path::to_str).ok_or_else(|| refusal("its name is not UTF-8"))?;
+        match RULE_FILES.iter().position(|name| *name == path) {
+            _ if !is_regular => return Err(refusal("it is not a regular file; replace a symbolic link with a copy")),
+            _ if path == "readyz" || path.starts_with("-/assets/") => return Err(refusal("a node answers that path itself; rename it")),
+            Some(which) => {
+                self.rules[which] = std::fs::read_to_string(file).map_err(|error| CommandError::of_file("read", file, &error))?
+            }
+            None => drop(self.files.insert(path.to_owned(), hash_of(file)?)),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! The certificates that a node has at the moment, by their names, and their files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use gossip_cdn_protocol::WallTime;
+use parking_lot::RwLock;
+use rustls::ServerConfig;
+use rustls::server::ClientHello;
+
+use super::issued::{self, Issued};
+use super::sharing::{Answer, Question};
+use super::{AcmeSettings, CHALLENGE};
+
+/// The names for which a node gets certificates by itself.
+pub(crate) struct Certificates {
+    pub(super) settings: AcmeSettings,
+    /// Each authority has its own, so that the certificate of one for tests is not taken for a real one.
+    pub(super) folder: PathBuf,
+    slots: RwLock<BTreeMap<String, Slot>>,
+}
+
+/// The state of one name.
+#[derive(Default)]
+pub(super) struct Slot {
+    pub(super) issued: Option<Arc<Issued>>,
+    /// How to answer the authority's check.
+    pub(super) proof: Option<Arc<ServerConfig>>,
+    pub(super) is_ordering: bool,
+}
+
+impl Certificates {
+    /// It has no names yet.
+    pub(crate) fn new(settings: AcmeSettings, data: &Path) -> Arc<Self> {
+        let folder = data.join("acme").join(format!("{:.16}", blake3::hash(settings.directory.as_bytes()).to_hex().as_str()));
+        Arc::new(Self { settings, folder, slots: RwLock::default() })
+    }
+
+    /// Sets the names besides those in the settings. A new one begins with the certificate in its file, if there is one.
+    /// The challenge cannot prove a name with a `*`.
+    pub(crate) fn set_names(&self, more: Vec<String>) {
+        let names: BTreeSet<String> = more.into_iter().chain(self.settings.names.clone()).filter(|name| !name.contains('*')).collect();
+        let known = self.names();
+        let added: Vec<_> =
+            names.difference(&known).map(|name| (name.clone(), Slot { issued: self.load(name), ..Slot::default() })).collect();
+        let mut slots = self.slots.write();
+        slots.retain(|name, _| names.contains(name));
+        slots.extend(added);
+    }
+
+    pub(super) fn names(&self) -> BTreeSet<String> {
+        self.slots.read().keys().cloned().collect()
+    }
+
+    /// How to answer a client; `None` while there is no certificate for it. One that names no known host gets that of the
+    /// node's first name.
+    pub(crate) fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
+        let is_authority = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
+        let slots = self.slots.read();
+        let slot = hello.server_name().and_then(|name| slots.get(name)).or_else(|| slots.get(self.settings.names.first()?))?;
+        if is_authority { slot.proof.clone() } else { slot.issued.as_ref().map(|issued| Arc::clone(&issued.config)) }
+    }
+
+    /// When the first of the certificates expires. While one is missing, this is the start of 1970, as if it had expired.
+    pub(crate) fn expiry(&self) -> Option<WallTime> {
+        self.slots.read().values().map(|slot| slot.issued.as_ref().map_or(WallTime(0), |issued| issued.until)).min()
+    }
+
+    /// Whether a name has a certificate that is valid at that time.
+    pub(crate) fn is_valid(&self, name: &str, now: WallTime) -> bool {
+        self.issued(name).is_some_and(|issued| issued.until > now)
+    }
+
+    pub(super) fn issued(&self, name: &str) -> Option<Arc<Issued>> {
+        self.slots.read().get(name)?.issued.clone()
+    }
+
+    pub(super) fn change<T>(&self, name: &str, change: impl FnOnce(&mut Slot) -> T) -> Option<T> {
+        self.slots.write().get_mut(name).map(change)
+    }
+
+    /// `None` unless this node gets a certificate for that name from that authority.
+    pub(super) fn answer(&self, Question { name, directory, challenge }: &Question) -> Option<Answer> {
+        if *directory != self.settings.directory {
+            return None;
+        }
+        let proof = challenge.as_ref().and_then(|digest| issued::proof(name, digest).ok());
+        self.change(name, |slot| {
+            slot.proof = proof.or(slot.proof.take());
+            Answer { is_ordering: slot.is_ordering, pem: slot.issued.as_ref().map(|issued| issued.pem.clone()) }
+        })
+    }
+
+    /// The file of a name's certificate and key.
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.folder.join(format!("{name}.pem"))
+    }
+
+    fn load(&self, name: &str) -> Option<Arc<Issued>> {
+        let read = fs::read_to_string(self.file(name)).and_then(Issued::read);
+        if let Some(error) = read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            tracing::warn!(file = %self.file(name).display(), "replacing an unusable certificate: {error}");
+        }
+        read.ok().map(Arc::new)
+    }
+}

@@ -1,0 +1,71 @@
+//! Lets the nodes of one owner share a certificate, so that one order serves them all.
+//!
+//! 1. A node whose certificate is missing or due first asks the others for a newer one.
+//! 2. If there is none, the *home* of the name orders it: the first by rendezvous hashing among the nodes that answer
+//!    and serve that name. The others wait.
+//! 3. The authority may connect to any of them, so the home gives all of them the challenge first.
+//! 4. Keys travel only between the nodes of one owner in a closed network, and never in a record.
+
+use std::time::Duration;
+
+use actix_web::web::{Data, Payload};
+use actix_web::{HttpRequest, HttpResponse};
+use awc::http::{Method, StatusCode};
+use futures_util::future::join_all;
+use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_runtime::gossip;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_service::Service;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::Certificates;
+
+/// The path at which nodes ask each other.
+pub(crate) const PATH: &str = "/gossip/certificates";
+/// The largest message, in bytes.
+const MAX_MESSAGE: usize = 64 << 10;
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Question {
+    pub(super) name: String,
+    /// The URL of the authority. A certificate of one for tests must not spread among nodes that use a real one.
+    pub(super) directory: String,
+    /// The digest with which to answer the authority's check.
+    pub(super) challenge: Option<Vec<u8>>,
+}
+
+/// The answer of a node that serves the name.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Answer {
+    pub(super) is_ordering: bool,
+    /// Its key and its chain.
+    pub(super) pem: Option<String>,
+}
+
+/// Asks all other live nodes of the owner. Each answer comes with whether its node ranks before this one for the name.
+pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answer, bool)> {
+    let me = service.store.identity().id;
+    let score = |id: NodeId| *blake3::hash(format!("{id} {}", question.name).as_bytes()).as_bytes();
+    let ask = async |target: Target| {
+        let mut response = service.peers.request(Method::POST, me, &target, PATH).send_json(question).await.ok()?;
+        Some((response.json::<Answer>().limit(MAX_MESSAGE).await.ok()?, score(target.id?) > score(me)))
+    };
+    let others = if service.settings.is_locked { service.own_nodes(None).await.unwrap_or_default() } else { Vec::new() };
+    join_all(others.into_iter().map(|target| timeout(TIMEOUT, ask(target)))).await.into_iter().flatten().flatten().collect()
+}
+
+/// Answers another node.
+pub(crate) async fn answer(request: &HttpRequest, body: Payload, certificates: Option<&Certificates>) -> Result<HttpResponse, Problem> {
+    let refusal =
+        || Problem::new(StatusCode::FORBIDDEN, "other-owner", "Only the nodes of one owner in a closed network share certificates.");
+    let service = request.app_data::<Data<Service>>().filter(|service| service.settings.is_locked).ok_or_else(refusal)?;
+    service.own_caller(gossip::caller_of(request).ok_or_else(refusal)?).await.ok().flatten().ok_or_else(refusal)?;
+    let json = timeout(TIMEOUT, body.to_bytes_limited(MAX_MESSAGE)).await.ok().and_then(|read| read.ok()?.ok());
+    let answer = json.and_then(|json| certificates?.answer(&serde_json::from_slice(&json).ok()?));
+    let unknown =
+        || Problem::new(StatusCode::NOT_FOUND, "no-certificate", "This node gets no certificate for that name from that authority.");
+    answer.map(|answer| HttpResponse::Ok().json(answer)).ok_or_else(unknown)
+}

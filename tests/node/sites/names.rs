@@ -1,0 +1,56 @@
+//! Tests the host names of sites and previews.
+
+use gossip_cdn_cluster::{Node, eventually};
+
+use super::folder::{Folder, NAME, admin, visit};
+use crate::commands::cli::{at, run_with};
+
+#[test]
+fn a_preview_has_its_own_name_and_leaves_the_live_release_alone() {
+    let node = Node::locked();
+    Folder::with(&[("index.html", "live")]).publish(&node, &[]).expect(0);
+    let printed =
+        Folder::with(&[("index.html", "draft")]).publish(&node, &["--preview", "pr-7", "--domain", "*.try.example.org"]).expect(0);
+    assert_eq!(printed.text().trim(), node.url("/").replace("127.0.0.1", "pr-7.try.example.org"));
+    let preview = node.get_with("/", &[("host", "PR-7.try.example.org")]);
+    assert_eq!((preview.text().as_str(), preview.header("x-robots-tag")), ("draft", "noindex"));
+    assert_eq!((visit(&node, "/").text().as_str(), node.get_with("/", &[("host", "pr-8.try.example.org")]).status), ("live", 404));
+    admin(&node, &["bucket", "private", "site"]).expect(0);
+    Folder::with(&[("index.html", "draft")]).publish(&node, &["--preview", "pr-7"]).expect(4);
+    assert_ne!(visit(&node, "/").text(), "live");
+}
+
+#[test]
+fn a_name_reaches_a_node_that_joins_later_and_can_be_removed() {
+    let (node, folder) = (Node::locked(), Folder::with(&[("index.html", "live")]));
+    folder.publish(&node, &[]).expect(0);
+    let later = node.add_member(&[]);
+    eventually("the new node serves the site", || visit(&later, "/").text() == "live");
+    admin(&node, &["publish", folder.path(), "site", "--remove-domain", NAME]).expect(0);
+    eventually("no node serves it", || [&node, &later].iter().all(|node| visit(node, "/index.html").text() != "live"));
+}
+
+#[test]
+fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
+    let (node, folder) = (
+        Node::locked_with(&["--host", "api.example.org", "--origin", "shop.example.net=http://127.0.0.1:9"]),
+        Folder::with(&[("index.html", "live")]),
+    );
+    folder.publish(&node, &[]).expect(0);
+    for (name, why) in [
+        (NAME, "belongs to the site"),
+        ("api.example.org", "own API"),
+        ("*.example.org", "own API"),
+        ("127.1", "own API"),
+        ("shop.example.net", "an origin"),
+        ("a b.org", "host name"),
+    ] {
+        let said = admin(&node, &["publish", folder.path(), "other", "--domain", name]).said;
+        assert!(said.contains(why), "{name}: {said}");
+    }
+    let key = node.issue(&["read,write,delete:site", "read,write,delete:other"]);
+    run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &["publish", folder.path(), "site"]).expect(0);
+    for path in ["/-/buckets/site?site=true&domain=b.example.org", "/-/buckets/other?site=true"] {
+        assert_eq!(node.ask(&key, "PATCH", path).status, 403, "{path}");
+    }
+}
