@@ -8,7 +8,6 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 from statistics import median
 
 from mirrors import mirrors
@@ -150,8 +149,7 @@ def million():
     with Files() as origin, OneNode(origin) as node:
         records = node.status(0)["records"]
         crawl(node, 0, 1_000_000)
-        status = node.status(0)
-        memory = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.processes[0].pid}/status").read_text())[1]) / KIB
+        status, memory = node.status(0), node.memory(0)
         node.kill(0)
         start = time.monotonic()
         node.run(0)

@@ -5,6 +5,7 @@ import http.client
 import http.server
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -88,12 +89,12 @@ class Server:
             process.terminate()
             process.wait()
 
-    def nginx(self, http, server, workers="auto"):
+    def nginx(self, http, server, workers="auto", listen=""):
         paths = "".join(f"{kind}_temp_path {self.folder}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         (self.folder / "nginx.conf").write_text(
             f"daemon off; worker_processes {workers}; pid {self.folder}/pid; events {{ worker_connections 1000; }}"
             f"http {{ {paths} sendfile on; keepalive_requests 100000000; access_log off; {http}"
-            f"server {{ listen 127.0.0.1:{self.ports[0]}; {server} }} }}"
+            f"server {{ listen 127.0.0.1:{self.ports[0]} {listen}; {server} }} }}"
         )
         self.spawn(0, "nginx", "-e", "/dev/null", "-c", self.folder / "nginx.conf")
 
@@ -192,8 +193,15 @@ class Nodes(Cache):
     def run(self, number, *more):
         flags = "--listen", f"127.0.0.1:{self.ports[number]}", "--data", self.folder / str(number), "--log", "error"
         key = dict(zip(("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET"), KEY.split(":")))
-        self.spawn(number, self.binary, "node", *flags, "--origin", f"{NAME}=http://{self.origin}", *self.options, *more, env=os.environ | key)
+        self.spawn(number, self.binary, "node", *flags, *self.serves(), *self.options, *more, env=os.environ | key)
         wait_until(lambda: self.status(number))
+
+    def serves(self):
+        return "--origin", f"{NAME}=http://{self.origin}"
+
+    def memory(self, number):
+        """The most memory that a node has had, in MiB."""
+        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.processes[number].pid}/status").read_text())[1]) / 1024
 
     def status(self, number):
         return json.loads(Connection(self.ports[number]).ask("GET", "/status", ADMIN).data)

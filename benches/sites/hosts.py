@@ -1,0 +1,64 @@
+"""Starts the servers of a site on loopback, with the helpers of benches/cache."""
+
+import json
+import os
+import subprocess
+
+from servers import KEY, NAME, Nodes, Server, get, wait_until
+
+
+def certify(folder):
+    """Returns the files of a new certificate and its key."""
+    files = folder / "certificate.pem", folder / "key.pem"
+    flags = "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={NAME}"
+    subprocess.run(["openssl", "req", *flags, "-out", files[0], "-keyout", files[1]], check=True, capture_output=True)
+    return files
+
+
+class Site(Nodes):
+    """Nodes that serve the folder `root`, once it is published."""
+
+    def __init__(self, count):
+        self.count = count
+
+    def start(self):
+        self.root, (certificate, key) = self.folder / "root", certify(self.folder)
+        self.root.mkdir()
+        self.options = "--tls-cert", certificate, "--tls-key", key
+        super().start()
+
+    def serves(self):
+        return ()
+
+    def command(self, number, *words):
+        settings = {"GOSSIP_CDN_KEY": KEY, "GOSSIP_CDN_NODE": f"http://127.0.0.1:{self.ports[number]}"}
+        return subprocess.Popen([self.binary, *words], env=os.environ | settings, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+    def ask(self, *words):
+        """What a command prints."""
+        command = self.command(0, *words)
+        printed, said = command.communicate()
+        assert command.returncode == 0, said
+        return printed
+
+    def publish(self, page):
+        """Returns when all nodes serve that page."""
+        (self.root / "index.html").write_text(page)
+        self.ask("publish", self.root, "site", "--domain", NAME)
+        wait_until(lambda: all(get(port, "/").data.decode() == page for port in self.ports))
+
+    def objects(self):
+        """The size of each object in the site's bucket."""
+        pages = map(json.loads, self.ask("bucket", "ls", "-r", "--json", "site").splitlines())
+        return {found["key"]: found["size"] for page in pages for found in page["objects"]}
+
+
+class Peer(Server):
+    """nginx with the files of a site."""
+
+    def __init__(self, site, settings="", listen=""):
+        self.site, self.settings, self.listen = site, settings, listen
+
+    def start(self):
+        keys = f"ssl_certificate {self.site.options[1]}; ssl_certificate_key {self.site.options[3]}; ssl_protocols TLSv1.3;"
+        self.nginx(keys, f"root {self.site.root}; {self.settings}", listen=self.listen)
