@@ -168,7 +168,7 @@ fn demo(config: DemoConfig) -> i32 {
         if let Some((origin, node)) = origin.zip(demo.nodes.first()) {
             let (url, node) = (format!("http://{}:{}/", DemoConfig::CACHED_NAME, node.address.port()), node.address);
             text.push_str(&format!(
-                "\nAll nodes are one cache in front of {origin}. Try this twice, and look at Cache-Status:\n  curl -I {url}\n\
+                "\nAll nodes are one cache in front of {origin}. Try this twice with the path of a file, and look at Cache-Status:\n  curl -I {url}\n\
                  Then empty the cache:\n  gossip-cdn purge {url} --prefix --node http://{node}\n"
             ));
         }

@@ -40,13 +40,15 @@ pub(super) async fn route(
             "A relay carries only requests between members.",
         )));
     }
-    if is_readiness_check(request.request()) {
+    // Other nodes name this one by its address, whatever that is.
+    let origin = worker.cache.origin_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
+    let is_visitor = origin.is_some() || http::Site::of(request.request()).is_some();
+    // A name such as `blog.localhost` may also be that of a bucket in the S3 API.
+    if is_readiness_check(request.request()) && (is_visitor || !s3::is_s3(request.request())) {
         http::note_kind(request.request());
         return http::admit(request, next).await;
     }
-    // Other nodes name this one by its address, whatever that is.
-    let origin = worker.cache.origin_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
-    if origin.is_some() || http::Site::of(request.request()).is_some() {
+    if is_visitor {
         return Box::pin(serve_visitor(request, worker, origin, &https)).await;
     }
     if request.version() == Version::HTTP_2 {
@@ -139,5 +141,5 @@ async fn is_between_nodes(request: &HttpRequest) -> bool {
 
 /// Load balancers check a node under the name that they serve, or under any other. The answer has no secret.
 fn is_readiness_check(request: &HttpRequest) -> bool {
-    request.path() == "/readyz" && matches!(*request.method(), Method::GET | Method::HEAD) && !s3::is_s3(request)
+    request.path() == "/readyz" && matches!(*request.method(), Method::GET | Method::HEAD)
 }

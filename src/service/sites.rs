@@ -130,7 +130,7 @@ impl Service {
             return taken("is a name of the node's own API. Choose another one");
         }
         if let Some(other) = self.domains()?.remove(name).filter(|other| other != bucket) {
-            return taken(&format!("belongs to the site {other}. Remove it there first"));
+            return taken(&format!("belongs to the site {other}. Publish that one with --remove-domain first"));
         }
         site.domains.insert(name.to_owned());
         if site.domains.len() > MAX_DOMAINS {

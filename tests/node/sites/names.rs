@@ -54,3 +54,10 @@ fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
         assert_eq!(node.ask(&key, "PATCH", path).status, 403, "{path}");
     }
 }
+
+#[test]
+fn a_load_balancer_reaches_the_readiness_check_under_names_that_could_be_buckets() {
+    let node = Node::start(&["--no-bootstrap", "--host", "blog.localhost=blog", "--origin", "shop.localhost=http://127.0.0.1:9"]);
+    eventually("it is ready", || node.get("/readyz").status == 200);
+    assert_eq!(["blog.localhost", "shop.localhost"].map(|name| node.get_with("/readyz", &[("host", name)]).status), [200; 2]);
+}
