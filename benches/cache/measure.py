@@ -1,6 +1,5 @@
 """Measures nodes as a cache, beside nginx and Varnish. A missed goal is only a figure; a wrong response is an error."""
 
-import argparse
 import http.client
 import os
 import re
@@ -12,6 +11,7 @@ from statistics import median
 
 from mirrors import mirrors
 from purges import purges
+from rows import run
 from servers import ADMIN, NAME, Application, Connection, Files, Nginx, Nodes, OneNode, Varnish, get
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
@@ -169,12 +169,4 @@ def scan():
         assert connection.ask("GET", link, ADMIN).data == content
 
 
-ROWS = {row.__name__: row for row in (collapse, private, ranges, replaced, purges, crash, hits, mirrors, million, scan)}
-parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("rows", nargs="*", metavar="ROW", help=f"any of {', '.join(ROWS)}; all by default")
-parser.add_argument("--binary", required=True)
-options = parser.parse_args()
-Nodes.binary = options.binary
-for name in options.rows or ROWS:
-    print(ROWS[name].__doc__, flush=True)
-    ROWS[name]()
+run(__doc__, collapse, private, ranges, replaced, purges, crash, hits, mirrors, million, scan)

@@ -61,6 +61,6 @@ const node = spawn(binary, flags.split(" "), { env, stdio: ["ignore", "pipe", "i
 process.on("exit", () => node.kill("SIGKILL"));
 const port = String(await once(node.stdout, "data")).match(/127\.0\.0\.1:(\d+)/)[1];
 const browser = await puppeteer.launch({ executablePath: "/usr/bin/chromium", args: ["--no-sandbox", "--ignore-certificate-errors"] });
-for (const name of process.argv[3]?.split(",") ?? Object.keys(projects)) await check(browser, name, `http://127.0.0.1:${port}`);
+for (const name of Object.keys(projects)) await check(browser, name, `http://127.0.0.1:${port}`);
 await browser.close();
 process.exit();
