@@ -1,7 +1,7 @@
 //! Compresses the text of sites and origins once, in the background, and serves the results (proposal 0050).
 //!
-//! 1. The results are items of the cache, found by the hash of the plain bytes. Until they exist, the plain bytes go
-//!    out, and are collected on their way.
+//! 1. The results are items of the cache, found by an id that only the same plain bytes have. Until they exist, the plain
+//!    bytes go out, and are collected on their way.
 //! 2. One body is compressed at a time, and those that wait have a bounded size.
 //! 3. A range is always one of the plain bytes.
 

@@ -204,8 +204,8 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SCRUB_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_rate: Option<Size>,
-    /// Memory for the database's page cache; an additional 50 % of this amount caches frequently read files, and as much
-    /// caches responses of origins [default: 64MiB]
+    /// Memory for the database's page cache; a further 50 % of this amount is used for each of: frequently read files,
+    /// responses of origins, and compressed text [default: 64MiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CACHE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) cache: Option<Size>,
