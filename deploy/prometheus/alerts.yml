@@ -68,8 +68,8 @@ groups:
         annotations:
           summary: 'Members that another node cannot reach: {{ $value }}'
           description: >-
-            `gossip-cdn members` names them. Start them or check the network. If one is gone for good, run
-            `gossip-cdn forget ID`.
+            `gossip-cdn member ls` names them. Start them or check the network. If one is gone for good, run
+            `gossip-cdn member forget ID`.
 
       - alert: GossipCdnNoMajority
         expr: gossip_cdn_voters > 0 and 2 * gossip_cdn_voters_live <= gossip_cdn_voters
@@ -79,7 +79,7 @@ groups:
           summary: '{{ $labels.instance }} cannot reach a majority of the voters'
           description: >-
             Strong buckets fail at this node. Start the voters that are down. If their disks are lost, see
-            `gossip-cdn recover`.
+            `gossip-cdn data recover`.
 
       - alert: GossipCdnNodeBehind
         expr: gossip_cdn_catching_up + gossip_cdn_log_full + gossip_cdn_history_superseded > 0
@@ -95,7 +95,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The nodes have run different versions for a day
-          description: Finish the upgrade. `gossip-cdn members` shows the version of each node.
+          description: Finish the upgrade. `gossip-cdn member ls` shows the version of each node.
 
   - name: gossip-cdn-node
     rules:
@@ -163,7 +163,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has found damaged or missing copies'
-          description: The node replaces them if another node has a copy. Check its disk, and run `gossip-cdn scrub`.
+          description: >-
+            The node replaces them if another node has a copy. Check its disk, and run `gossip-cdn data scrub`.
 
       - alert: GossipCdnCertificateExpiring
         expr: gossip_cdn_certificate_expiry_timestamp_seconds < time() + 7 * 24 * 3600

@@ -45,7 +45,7 @@ pub(crate) async fn run(screen: &Screen, BackupArgs { dir, local, verify, replac
     let check_node = |folder: &BackupFolder, node: &str| if replace { Ok(()) } else { folder.check_node(node) };
     check_node(&folder, &node)?;
     if verify {
-        screen.note(&format!("verified the existing backup: {} pieces are damaged", folder.verify(screen)));
+        screen.note(&format!("verified the existing backup, and found {}", counted(folder.verify(screen) as u64, "damaged piece")));
     }
     let request = client.write(Method::POST, &format!("/-/backup?local={local}")).send_body(folder.hashes());
     let received = receive(screen, client.success(request).await?, &mut folder).await;
@@ -100,9 +100,10 @@ fn report_gaps(screen: &Screen, &Manifest { skipped, unreadable, is_current, .. 
     });
     let incomplete = (unreadable > 0).then(|| {
         format!(
-            "the backup lacks the contents of {unreadable} files, which no live node could provide intact. If they were overwritten \
-             meanwhile, run the command again; otherwise see `gossip-cdn ls --lost` and `gossip-cdn scrub`. Until a run is \
-             complete, nothing is removed from the folder, and `gossip-cdn restore --previous` gives the backup from before"
+            "the backup lacks the contents of {}, which no live node could provide intact. If they were overwritten \
+             meanwhile, run the command again; otherwise see `gossip-cdn ls --lost` and `gossip-cdn data scrub`. Until a run is \
+             complete, nothing is removed from the folder, and `gossip-cdn restore --previous` gives the backup from before",
+            counted(unreadable, "file")
         )
     });
     let mut tally = Tally::default();

@@ -22,7 +22,8 @@ const BRIEF_WAIT: Duration = Duration::from_secs(10);
 const MAX_WAIT: Duration = Duration::from_mins(10);
 
 /// What to do about lost files.
-pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup as an additional node, replace them with older versions by `gossip-cdn salvage`, or delete them with `gossip-cdn rm ID`";
+pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup as an additional node, replace them with older \
+                                       versions by `gossip-cdn data salvage`, or delete them with `gossip-cdn rm ID`";
 
 /// Which files to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,7 +118,7 @@ fn advice(listing: Listing, count: usize, absent: &str, unanswered: bool) -> Str
     }
     format!(
         "files {lack}: {count}; start the nodes that are down, because they may have copies ({absent}). If they are gone for good, run \
-         `gossip-cdn forget ID`; then {otherwise}"
+         `gossip-cdn member forget ID`; then {otherwise}"
     )
 }
 

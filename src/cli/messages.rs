@@ -1,4 +1,4 @@
-//! The commands for the message history (the replicated log of messages): `say`, `history` and `adopt-history`.
+//! The commands for the message history (the replicated log of messages): `say`, `history` and `adopt`.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -70,7 +70,7 @@ pub struct HistoryArgs {
     connection: Connection,
 }
 
-/// Arguments of `adopt-history`.
+/// Arguments of `message adopt`.
 #[derive(Debug, Args)]
 pub struct AdoptArgs {
     /// Id of the history to join, as shown by `gossip-cdn doctor` or under `history.apart` in `gossip-cdn status --all`
@@ -104,7 +104,7 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     screen.line(&if json { said.to_string() } else { text_of(&said, "id") })?;
     if !delivered && wait.is_some() {
         return Err(CommandError::Failed(
-            "the message is stored on the node but not delivered yet; `gossip-cdn history --pending` lists it".into(),
+            "the message is stored on the node but not delivered yet; `gossip-cdn message history --pending` lists it".into(),
         ));
     }
     Ok(Tally::default())

@@ -87,7 +87,7 @@ pub struct IntroduceArgs {
 /// Arguments of `forget`.
 #[derive(Debug, Args)]
 pub struct ForgetArgs {
-    /// Node ids, as shown by `gossip-cdn members`
+    /// Node ids, as shown by `gossip-cdn member ls`
     #[arg(required = true, value_name = "ID")]
     members: Vec<NodeId>,
     /// Forget the nodes even if they may have the only copies of some files

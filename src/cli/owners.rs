@@ -50,7 +50,7 @@ pub struct InviteArgs {
 /// Arguments of `expel`.
 #[derive(Debug, Args)]
 pub struct ExpelArgs {
-    /// Node ids or guest names, as shown by `gossip-cdn members`
+    /// Node ids or guest names, as shown by `gossip-cdn member ls`
     #[arg(required = true, value_name = "ID|OWNER")]
     expelled: Vec<Expelled>,
     /// Do not ask for confirmation; required if standard input is not a terminal
@@ -78,7 +78,7 @@ impl Expelled {
             Self::Guest(name) => member.owner.as_ref() == Some(name),
         }));
         if nodes.is_empty() {
-            return Err(CommandError::NotFound(format!("no member has the {field} {value}; see `gossip-cdn members`")));
+            return Err(CommandError::NotFound(format!("no member has the {field} {value}; see `gossip-cdn member ls`")));
         }
         Ok(nodes)
     }
@@ -188,7 +188,7 @@ fn consequences(nodes: &[&MemberResponse], keys: Option<&Value>) -> String {
         if !valid.is_empty() {
             text += &format!("Your nodes know the secrets of your access keys, so these keys will stop working:\n{}", table(&valid));
         }
-        text += "If a machine is broken and not stolen, use `gossip-cdn forget ID` instead, which leaves keys and links valid.\n";
+        text += "If a machine is broken and not stolen, use `gossip-cdn member forget ID` instead, which leaves keys and links valid.\n";
     } else {
         text += "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
     }

@@ -96,8 +96,9 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
     }
     if let damaged @ 1.. = number(&shown, "damaged") {
         return Err(CommandError::Failed(format!(
-            "{damaged} files could not be moved, because their copies on this node are damaged and no live node has another. Start the \
-             nodes that are down, or upload or delete these files; `gossip-cdn ls --lost` and `gossip-cdn ls --at-risk` list them"
+            "{} could not be moved: the copy on this node is damaged, and no live node has another. Start the nodes that are down, \
+             or upload or delete the files that `gossip-cdn ls --lost` and `gossip-cdn ls --at-risk` list",
+            counted(damaged, "file")
         )));
     }
     match unfinished(&shown) {
@@ -112,13 +113,13 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
 /// Describes the unfinished multipart uploads of the node, if it has any.
 fn unfinished(shown: &Value) -> Option<String> {
     let count = number(shown, "unfinished_uploads");
-    (count > 0).then(|| format!("{count} unfinished multipart uploads ({})", bytes(number(shown, "unfinished_bytes"))))
+    (count > 0).then(|| format!("{} ({})", counted(count, "unfinished multipart upload"), bytes(number(shown, "unfinished_bytes"))))
 }
 
 /// Fails if a drain would end multipart uploads.
 fn check_uploads(shown: &Value) -> Result<(), CommandError> {
     let Some(uploads) = unfinished(shown) else { return Ok(()) };
-    let undo = if shown["draining"] == true { "run `gossip-cdn drain --undo` and " } else { "" };
+    let undo = if shown["draining"] == true { "run `gossip-cdn member drain --undo` and " } else { "" };
     Err(CommandError::Failed(format!(
         "this node holds the parts of {uploads}, which a drain would lose: {undo}let their clients complete or abort them, or give \
          them up with --force"
@@ -131,11 +132,11 @@ fn obstacle(shown: &Value) -> Option<String> {
         return Some("it was cancelled, or the replication factor was changed to copies=all".into());
     };
     let most = number(shown, "copies_elsewhere");
-    let fewer = if most > 0 { format!(", or run `gossip-cdn settings copies={most}`") } else { String::new() };
+    let fewer = if most > 0 { format!(", or run `gossip-cdn data settings copies={most}`") } else { String::new() };
     (most < copies).then(|| {
         format!(
             "the other nodes can store only {most} of the {copies} required copies. Add a node{fewer}. This node rejects uploads until you run \
-             `gossip-cdn drain --undo`"
+             `gossip-cdn member drain --undo`"
         )
     })
 }
@@ -143,7 +144,7 @@ fn obstacle(shown: &Value) -> Option<String> {
 /// The nodes for which a drain may be waiting.
 fn delays(shown: &Value) -> String {
     let delay = |node: &Value| match text_of(node, "address") {
-        address if node["live"] == false => Some(format!("; {address} is offline: start it, or `gossip-cdn forget` it")),
+        address if node["live"] == false => Some(format!("; {address} is offline: start it, or `gossip-cdn member forget` it")),
         address if number(node, "room") < number(shown, "kept_bytes") => Some(format!("; {address} may be too full: add space")),
         _ => None,
     };

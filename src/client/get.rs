@@ -117,7 +117,7 @@ impl WantedBlob {
         let entry = listing.versions.into_iter().find(|entry| entry.version == version);
         let entry = entry.ok_or_else(|| Error::NotFound(format!("version {version} of blob {} was replaced or never existed", blob.id)))?;
         if entry.deleted {
-            return Err(Error::NotFound(format!("{} is deleted; `gossip-cdn versions {}` lists its versions", blob.id, blob.id)));
+            return Err(Error::NotFound(format!("{} is deleted; `gossip-cdn blob versions {}` lists its versions", blob.id, blob.id)));
         }
         let (Some(size), Some(etag), Some(blake3)) = (entry.size, entry.etag, entry.blake3) else {
             return Err(Error::Failed(format!("the node returned no metadata for {}", blob.id)));

@@ -1,9 +1,10 @@
 //! Saves the messages of a history that this node has left to a file in its data folder.
 //!
-//! A node leaves its history by `adopt-history`, by a recovery, or by following a later timeline. The API then shows
+//! A node leaves its history by `message adopt`, by a recovery, or by following a later timeline. The API then shows
 //! only the new history, but the store keeps the old messages.
 //!
-//! 1. The file `messages-<history id>.jsonl` has one delivered message a line, like `gossip-cdn history --json`.
+//! 1. The file `messages-<history id>.jsonl` has one delivered message a line, like
+//!    `gossip-cdn message history --json`.
 //! 2. A file gets its name only when it is complete. A missing file is written at the next start, so neither a crash
 //!    nor a full disk loses it.
 //! 3. A history without messages from users gets no file.

@@ -17,6 +17,7 @@ use clap::Args;
 use gossip_cdn_protocol::history::disk::HistoryStore as _;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
 use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PREVIOUS, piece_path};
+use gossip_cdn_schema::plural::counted;
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::clock;
 use gossip_cdn_service::auth::LinkAliases;
@@ -107,8 +108,9 @@ pub fn restore(RestoreArgs { backup, data, local, previous, .. }: RestoreArgs) -
     ));
     if damaged > 0 {
         notes.push(format!(
-            "the contents of {damaged} files are damaged or missing in the backup. The node will fetch them from other nodes if it can; \
-             `gossip-cdn ls --lost` will list the rest"
+            "the contents of {} are damaged or missing in the backup. The node will fetch them from other nodes if it can; \
+             `gossip-cdn ls --lost` will list the rest",
+            counted(damaged, "file")
         ));
     }
     notes.extend(next_steps(&store)?.into_iter().map(str::to_owned));
@@ -201,7 +203,7 @@ fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
          invite`. A node that joins by URL with the root key needs only its usual settings"
     };
     let recover = "it serves clients once it has caught up with a majority of the voters. If half of them or more are lost, start all \
-                   restored nodes, and then run `gossip-cdn recover --yes` at one";
+                   restored nodes, and then run `gossip-cdn data recover --yes` at one";
     let alone = "it was alone at its backup, so it will serve at once. If other nodes have joined since and still exist, start it with \
                  --join instead, and with a recent owner.key or a member's URL. Otherwise it accepts keys that were revoked since, and \
                  its writes replace theirs";

@@ -225,7 +225,8 @@ impl Error {
             Self::Undecided => (K::Undecided, "undecided", "The outcome of this write is not known yet; it may still take effect. Repeat the request, with the \
                  same Idempotency-Key if it had one, to learn the result. If this continues, run `gossip-cdn doctor`.".into()),
             Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "This request changed nothing, because no other node has confirmed a copy in time. Try \
-                 again, or run `gossip-cdn doctor` to find the cause. To accept writes on one disk, run `gossip-cdn settings copies=1`.".into()),
+                 again, or run `gossip-cdn doctor` to find the cause. To accept writes on one disk, run \
+                 `gossip-cdn data settings copies=1`.".into()),
             Self::Unreplicated => (K::Undecided, "unreplicated", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
             Self::NetworkFull => (K::Full, "network-full", "Nothing was written, because no other node has room for a second copy, or most voting nodes are \
                  out of space. Delete something or add space; `gossip-cdn doctor` shows which nodes are full.".into()),
@@ -233,7 +234,7 @@ impl Error {
             Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file and cannot reach a node that has one; try again later. `gossip-cdn ls --lost` lists the \
                  files that no live node has.".into()),
             Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. Upload it again, or delete it. \
-                 `gossip-cdn ls --lost` lists all such files, and `gossip-cdn salvage` looks for their older versions.".into()),
+                 `gossip-cdn ls --lost` lists all such files, and `gossip-cdn data salvage` looks for their older versions.".into()),
             Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \
@@ -276,19 +277,19 @@ fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
             1,
             Unreadiness::NoMajority.code(),
             "This node cannot reach a majority of the voting nodes, which strong buckets and conditional writes require. Try again \
-             later or on another node, or run `gossip-cdn doctor`. If most nodes are lost for good, run `gossip-cdn recover`.",
+             later or on another node, or run `gossip-cdn doctor`. If most nodes are lost for good, run `gossip-cdn data recover`.",
         ),
         Unavailable::NoHistory => (
             5,
             "no-history",
             "This network has not chosen its voting nodes yet, which strong buckets and conditional writes require. If this \
-             continues, run `gossip-cdn recover` on one node.",
+             continues, run `gossip-cdn data recover` on one node.",
         ),
         Unavailable::Superseded => (
             5,
             "other-history",
             "This node belongs to another history than the rest of its network. Use another node, or run `gossip-cdn doctor`, which \
-             shows the `gossip-cdn adopt-history` command for this one.",
+             shows the `gossip-cdn message adopt` command for this one.",
         ),
         Unavailable::CatchingUp => {
             (1, Unreadiness::CatchingUp.code(), "This node is catching up with the others. Try again soon, or on another node.")
@@ -373,7 +374,9 @@ impl From<LayoutError> for Error {
             }
             LayoutError::AllCopies => Self::Invalid(
                 "all-copies",
-                "A node cannot be drained while the network has copies=all. Set a number first: `gossip-cdn settings copies=3`.".to_owned(),
+                "A node cannot be drained while the network has copies=all. Set a number first: \
+                 `gossip-cdn data settings copies=3`."
+                    .to_owned(),
             ),
             LayoutError::Stopped => Self::Stopped,
         }

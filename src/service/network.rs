@@ -101,7 +101,7 @@ impl Service {
             && let Some(most) = self.replication_factor().await?.filter(|most| wanted > *most)
         {
             let detail = format!(
-                "This network's replication factor is copies={most}. Request at most that many copies, or run `gossip-cdn settings \
+                "This network's replication factor is copies={most}. Request at most that many copies, or run `gossip-cdn data settings \
                 copies={wanted}`."
             );
             return Err(Error::Invalid("too-many-copies", detail));

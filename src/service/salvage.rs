@@ -50,7 +50,7 @@ impl Service {
         drop(found);
         if !self.health.checker.is_lost(blob, version, payload.clone()).await? {
             let why = "This file is not known to be lost: a node has its content, or may have it. Start the nodes that are down, or \
-                       run `gossip-cdn forget ID` if they are gone for good.";
+                       run `gossip-cdn member forget ID` if they are gone for good.";
             return Err(Error::Conflict("not-lost", why.to_owned()));
         }
         let place = |payload: &Payload| payload.object.as_ref().map(|object| (object.bucket.clone(), object.key.clone()));

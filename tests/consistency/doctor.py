@@ -182,7 +182,7 @@ def only_copies_on_a_stopped_node(operator, healthy, _, sick):
 def two_of_five_destroyed(operator, healthy, *others):
     files = stock(operator.cluster, copies=2, count=90)
     ids = destroy(*others[-2:])
-    operator.hears(healthy, "no copy on a node that answers", "gossip-cdn forget")
+    operator.hears(healthy, "no copy on a node that answers", "gossip-cdn member forget")
     operator.forgets(*ids)
     for node in operator.cluster.running():
         operator.hears(node, "lost", "upload the files again")
@@ -215,7 +215,7 @@ def overwrite_lost(operator, absent, victim, damaged):
     absent.start()
     operator.forgets(*ids)
     for node in absent, damaged:
-        operator.hears(node, "lost", "gossip-cdn salvage")
+        operator.hears(node, "lost", "gossip-cdn data salvage")
     damaged.output("salvage", "--yes")
     answer = absent.client().s3("GET", "key")
     expect(answer.body == old and answer.headers["etag"].strip('"') in tag, "the older version is not back")
@@ -245,9 +245,9 @@ def restarted_while_the_others_are_down(operator, first, second, sick):
 def majority_destroyed(operator, survivor, *victims):
     stock(operator.cluster, copies=3)
     ids = destroy(*victims)
-    operator.hears(survivor, "1 of 3 voters alive", "gossip-cdn recover")
+    operator.hears(survivor, "1 of 3 voters alive", "gossip-cdn data recover")
     survivor.output("recover", "--yes")
-    operator.hears(survivor, "too few copies", "gossip-cdn forget")
+    operator.hears(survivor, "too few copies", "gossip-cdn member forget")
     operator.forgets(*ids)
 
 
@@ -263,7 +263,7 @@ def disk_replaced_and_invitation_used_up(operator, founder, _, sick):
     wait_until("the node has joined", lambda: sick.client().send("GET", "/readyz").status == 200)
     ids += rejoin(invitation)
     operator.hears(sick, "already been used", "--join and the new invitation")
-    operator.hears(founder, sick.authority, "gossip-cdn forget")
+    operator.hears(founder, sick.authority, "gossip-cdn member forget")
     sick.stop(signal.SIGTERM)
     sick.start("--join", founder.output("invite").split()[-1])
     operator.forgets(*ids)
@@ -345,7 +345,7 @@ def journal_truncated(operator, healthy, _, sick):
     ended = subprocess.run(sick.host.command(sick.binary, "node", "--data", sick.data), capture_output=True, text=True)
     expect("journal is truncated" in ended.stderr and "--join" in ended.stderr, f"the node says: {ended.stderr}")
     operator.hears(sick, sick.authority, "its log")
-    operator.hears(healthy, sick.authority, "gossip-cdn forget")
+    operator.hears(healthy, sick.authority, "gossip-cdn member forget")
     shutil.rmtree(sick.data)
     sick.start("--join", healthy.output("invite").split()[-1])
     operator.forgets(gone)

@@ -170,9 +170,9 @@ def hidden_founder(scenario):
     """The founder is at home. The only reachable node is a guest's, and the founder's next node is in another home."""
     founder, guest, second = scenario.hidden().start(FOUND), scenario.server(), scenario.hidden()
     guest.start(founder.output("invite", "--owner", "ada"))
-    wait_until("the guest logs why it cannot join", lambda: "gossip-cdn introduce" in guest.log())
+    wait_until("the guest logs why it cannot join", lambda: "gossip-cdn member introduce" in guest.log())
     diagnosis = guest.run("doctor")
-    expect(diagnosis.returncode == 1 and "gossip-cdn introduce" in diagnosis.stdout, diagnosis.stdout)
+    expect(diagnosis.returncode == 1 and "gossip-cdn member introduce" in diagnosis.stdout, diagnosis.stdout)
     founder.output("introduce", guest.url)
     wait_until("the founder has a relay", founder.relays)
     second.start(founder.output("invite"))

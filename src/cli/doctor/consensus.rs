@@ -32,7 +32,7 @@ pub(super) fn history(status: &Value, members: &Members, misses_majority: bool) 
     if history["superseded"] == true {
         let others = Vec::from_iter(entries(history, "apart").filter_map(Value::as_str)).join(", ");
         let detail = format!("{detail}; other nodes use another history, which takes precedence: {others}");
-        let remedy = "strong buckets and conditional writes fail here: run `gossip-cdn adopt-history ID` on this node";
+        let remedy = "strong buckets and conditional writes fail here: run `gossip-cdn message adopt ID` on this node";
         return Finding::fault(CHECK, detail, remedy);
     }
     majority(&detail, status, members, misses_majority)
@@ -50,7 +50,7 @@ fn without_history(detail: &str, members: &Members) -> Finding {
     let detail = format!("{detail}: the node belongs to no history");
     if members.current().count() > SELF_FOUNDING {
         let remedy = "strong buckets and conditional writes fail, and messages stay pending. A new node joins the history of the others \
-            within seconds; if no node has one, run `gossip-cdn recover` on one node";
+            within seconds; if no node has one, run `gossip-cdn data recover` on one node";
         return Finding::fault(CHECK, detail, remedy);
     }
     let remedy = "messages stay pending until the node joins a history. A network of up to three running nodes creates one at the \
@@ -68,21 +68,21 @@ fn majority(detail: &str, status: &Value, members: &Members, misses_majority: bo
     if alive + suspect <= all / 2 || alive <= all / 2 && misses_majority {
         let remedy = "restart the voting nodes that are down; if they are running, this node is cut off from them, so check the network \
             and the firewalls. Until a majority answers, strong buckets and conditional writes fail, and messages stay pending. If \
-            their disks are lost, run `gossip-cdn recover` on one of the remaining nodes";
+            their disks are lost, run `gossip-cdn data recover` on one of the remaining nodes";
         Finding::fault(CHECK, detail, remedy)
     } else if history["full"] == true {
         let detail = format!("{detail}; the node's disk is too full to apply new writes, so strong buckets fail here");
         Finding::fault(CHECK, detail, super::storage::FREE_DISK)
     } else if history["no_source"] == true {
         let detail = format!("{detail}; the node must catch up, but no live node has all writes, so strong buckets fail here");
-        Finding::fault(CHECK, detail, "start the nodes that are down; if their disks are lost, run `gossip-cdn recover`")
+        Finding::fault(CHECK, detail, "start the nodes that are down; if their disks are lost, run `gossip-cdn data recover`")
     } else if alive <= all / 2 {
         Finding::unknown(CHECK, format!("{detail}, {suspect} suspected of being down: check again in half a minute"))
     } else if history["catching_up"] == true {
         let detail = format!("{detail}; the node is catching up, and does not vote or serve strong buckets yet");
         Finding::warning(CHECK, detail, "wait; if this does not end, check that the node can reach the other voters")
     } else if let Some(other) = entries(history, "apart").next().and_then(Value::as_str) {
-        let remedy = "messages are not delivered between the two histories: run `gossip-cdn adopt-history ID` on the nodes of one \
+        let remedy = "messages are not delivered between the two histories: run `gossip-cdn message adopt ID` on the nodes of one \
             history to move them to the other";
         Finding::warning(CHECK, format!("{detail}; the node recently discovered nodes with another history, {other}"), remedy)
     } else if status["synchronised"] == false {
@@ -91,7 +91,7 @@ fn majority(detail: &str, status: &Value, members: &Members, misses_majority: bo
         let remedy = if alive + count(Forgotten) + count(Expelled) == all {
             "wait: a node that was removed loses its vote after it has been offline for a minute"
         } else {
-            "start the voters that are down. If one is permanently gone, run `gossip-cdn forget ID` so that it can be replaced"
+            "start the voters that are down. If one is permanently gone, run `gossip-cdn member forget ID` so that it can be replaced"
         };
         Finding::warning(CHECK, format!("{detail}: if one more voter stops, strong buckets and messages stop too"), remedy)
     } else {
@@ -191,11 +191,11 @@ mod tests {
         };
         for (finding, verdict, remedy) in [
             (judged(Value::Null, &[], "", 3), Verdict::Warning, "--found"),
-            (judged(Value::Null, &[], "", 4), Verdict::Fault, "gossip-cdn recover"),
-            (judged(json!("h"), &["a", "b", "c"], "", 1), Verdict::Fault, "gossip-cdn recover"),
-            (judged(json!("h"), &["a", "b", "c"], "superseded", 1), Verdict::Fault, "gossip-cdn adopt-history"),
+            (judged(Value::Null, &[], "", 4), Verdict::Fault, "gossip-cdn data recover"),
+            (judged(json!("h"), &["a", "b", "c"], "", 1), Verdict::Fault, "gossip-cdn data recover"),
+            (judged(json!("h"), &["a", "b", "c"], "superseded", 1), Verdict::Fault, "gossip-cdn message adopt"),
             (judged(json!("h"), &["a"], "catching_up", 1), Verdict::Warning, "wait"),
-            (judged(json!("h"), &["a"], "no_source", 1), Verdict::Fault, "gossip-cdn recover"),
+            (judged(json!("h"), &["a"], "no_source", 1), Verdict::Fault, "gossip-cdn data recover"),
             (judged(json!("h"), &["a"], "full", 1), Verdict::Fault, "larger disk"),
         ] {
             assert!(finding.verdict == verdict && finding.remedy.as_ref().is_some_and(|said| said.contains(remedy)), "{finding:?}");

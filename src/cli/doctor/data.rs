@@ -20,11 +20,11 @@ pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Find
         Finding::fault(CHECK, detail, format!("`gossip-cdn ls --lost` lists the lost files; {REPLACE_LOST}"))
     } else if files.unavailable > 0 {
         let remedy = "start the nodes that are down, because they may have the only copies; `gossip-cdn ls --lost` lists the files. If \
-            these nodes are gone for good, run `gossip-cdn forget ID --yes`";
+            these nodes are gone for good, run `gossip-cdn member forget ID --yes`";
         Finding::fault(CHECK, detail, remedy)
     } else if files.under_replicated > 0 {
         let remedy = "`gossip-cdn ls --at-risk` lists the files. If a node has just joined, wait until it has its copies. Start \
-            any nodes that are down, or run `gossip-cdn forget ID` if they are gone for good, so that nodes with free space rebuild \
+            any nodes that are down, or run `gossip-cdn member forget ID` if they are gone for good, so that nodes with free space rebuild \
             their copies";
         Finding::warning(CHECK, detail, remedy)
     } else if counting {

@@ -17,7 +17,7 @@ const CHECK: &str = "members";
 /// Most silent members that are named.
 const MAX_NAMED: usize = 5;
 const ABSENT: &str = "run `gossip-cdn doctor` on these machines; check that the nodes are running and reachable at the addresses they \
-                      advertise (--advertise); use `gossip-cdn forget ID` for nodes that are permanently gone";
+                      advertise (--advertise); use `gossip-cdn member forget ID` for nodes that are permanently gone";
 const REINVITE: &str = "run `gossip-cdn invite` on a node with the owner key, and restart this node with --join and the new invitation";
 
 /// Why the node is outside the network that it should be in, if it is.
@@ -75,7 +75,7 @@ fn rejected(standing: &Standing, known: &Members) -> Option<Finding> {
     let remedy = if is_expelled {
         format!("this node cannot rejoin with its data folder: move the folder aside, {REINVITE}")
     } else if is_incompatible {
-        "start this node with the release that `gossip-cdn members` shows at the other nodes".to_owned()
+        "start this node with the release that `gossip-cdn member ls` shows at the other nodes".to_owned()
     } else if is(NotAdmitted::OldKey) {
         format!("this data folder is an old copy: stop this node, run `gossip-cdn restore --in-place --data DIR`, then {REINVITE}")
     } else if standing.closed {
@@ -95,7 +95,7 @@ fn not_joined(standing: &Standing, known: &Members) -> Option<Finding> {
     let entrances = list(&standing.entrances).filter(|_| is_alone(known))?;
     let otherwise = if has_owner_key(known) { "run `gossip-cdn introduce URL` here, with the URL of a running member" } else { REINVITE };
     let remedy = format!(
-        "check that a member runs there. If it is behind NAT, run `gossip-cdn introduce {}` on its machine; otherwise {otherwise}",
+        "check that a member runs there. If it is behind NAT, run `gossip-cdn member introduce {}` on its machine; otherwise {otherwise}",
         printable(&standing.address)
     );
     let detail = format!("this node has not joined its network yet: no member has accepted it at {entrances}");
@@ -113,16 +113,14 @@ fn refusing_addresses<'a>(standing: &'a Standing, known: &'a Members) -> impl It
             Finding::fault(
                 CHECK,
                 format!("the node at {address} belongs to another network; the member {id} that was there may have lost its data folder"),
-                format!(
-                    "run `gossip-cdn doctor` on that machine; if the member's data is gone for good, run `gossip-cdn forget {id}` here"
-                ),
+                format!("run `gossip-cdn doctor` on that machine; if its data is gone for good, run `gossip-cdn member forget {id}` here"),
             )
         } else {
             Finding::fault(
                 CHECK,
                 format!("the node at {address} rejects this node: {}", why.0),
                 "run `gossip-cdn doctor` on that machine; if it was offline when this node joined, run \
-                 `gossip-cdn introduce URL` there, with this node's URL",
+                 `gossip-cdn member introduce URL` there, with this node's URL",
             )
         })
     })
@@ -151,7 +149,7 @@ fn states(standing: &Standing, known: &Members) -> Finding {
     if !overbooked.is_empty() {
         let detail =
             format!("{detail}; these nodes joined with an invitation that was used more often than allowed: {}", overbooked.join(", "));
-        Finding::warning(CHECK, detail, "if you do not recognise one of these nodes, remove it with `gossip-cdn expel ID`")
+        Finding::warning(CHECK, detail, "if you do not recognise one of these nodes, remove it with `gossip-cdn member expel ID`")
     } else if let Some(address) = shared_address(known) {
         let remedy = "give each node its own address with --advertise: only one node is reachable at a shared address";
         Finding::warning(CHECK, format!("{detail}: several nodes advertise {address}"), remedy)

@@ -1,6 +1,7 @@
 //! The checks of what the node stores: whether it has room, and whether it has found damage.
 
 use gossip_cdn_schema::members::Members;
+use gossip_cdn_schema::plural::counted;
 use serde_json::Value;
 
 use super::Finding;
@@ -23,7 +24,7 @@ pub(super) fn damage(status: Result<&Value, &CommandError>) -> Finding {
         ),
         (Some(missing), _) => Finding::fault(
             "payloads",
-            format!("{missing} stored files are damaged or gone from this node's disk, and have not been replaced yet"),
+            format!("the copies of {} are damaged or gone from this node's disk, and have not been replaced yet", counted(missing, "file")),
             "start a node that has a good copy, upload the same files again, or copy them back into the folder `payloads` and \
              restart the node; it keeps trying to repair them",
         ),
@@ -67,7 +68,7 @@ pub(super) fn copies(placement: &Value) -> Finding {
     // With an object store, the space is only a cache.
     let is_full = lacks_room(space, space.saturating_sub(used)) && placement["object_store"].is_null();
     if placement["draining"] == true {
-        Finding::warning("copies", format!("{detail}; the node is being drained"), "`gossip-cdn drain` shows the progress")
+        Finding::warning("copies", format!("{detail}; the node is being drained"), "`gossip-cdn member drain` shows the progress")
     } else if is_full {
         Finding::fault("copies", format!("{detail}: uploads are refused"), remedy)
     } else if used > space - space / 10 {

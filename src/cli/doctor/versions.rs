@@ -40,7 +40,7 @@ fn mixed(map: &Value) -> Option<Finding> {
         *counts.entry(format!("{} (protocol {})", text_of(node, "version"), node["protocol"])).or_default() += 1;
     }
     let releases: Vec<String> = counts.iter().map(|(release, count)| format!("{count} with {release}")).collect();
-    let remedy = "finish the upgrade before you begin the next one; `gossip-cdn members` shows the release of each node";
+    let remedy = "finish the upgrade before you begin the next one; `gossip-cdn member ls` shows the release of each node";
     (releases.len() > 1).then(|| Finding::warning(CHECK, format!("the nodes run different releases: {}", releases.join(", ")), remedy))
 }
 

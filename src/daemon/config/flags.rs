@@ -27,7 +27,7 @@ pub struct NodeArgs {
     #[serde(skip)]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG", help_heading = "General")]
     pub(super) config: Option<PathBuf>,
-    /// Name of this node in `gossip-cdn members`, the console and the metrics [default: the machine's host name]
+    /// Name of this node in `gossip-cdn member ls`, the console and the metrics [default: the machine's host name]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_NAME", help_heading = "General")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) name: Option<String>,
@@ -49,7 +49,8 @@ pub struct NodeArgs {
     /// invite`: its text, a file name, or - for standard input. Only needed at the first start
     #[arg(long, value_name = "URL|INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true, help_heading = "Network")]
     pub(super) join: Option<String>,
-    /// Use no bootstrap node; the node still contacts the members that it knows, and those named with `gossip-cdn introduce`
+    /// Use no bootstrap node; the node still contacts the members that it knows, and those named with
+    /// `gossip-cdn member introduce`
     #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) no_bootstrap: bool,
     /// Base URL at which other nodes reach this one [default: from --listen]
@@ -183,7 +184,7 @@ pub struct NodeArgs {
     #[serde(deserialize_with = "as_flag")]
     pub(super) zone: Option<String>,
     /// Replication factor: a number, or `all`. Only used when this node creates a network; change it later with
-    /// `gossip-cdn settings` [default: 3]
+    /// `gossip-cdn data settings` [default: 3]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_COPIES", help_heading = "Storage")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) copies: Option<CopyCount>,

@@ -127,7 +127,7 @@ pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, 
     if guests.is_empty() {
         return Err(Error::Invalid(
             "unknown-owner",
-            "No invited owner has that name. Run `gossip-cdn members` to see the names.".to_owned(),
+            "No invited owner has that name. Run `gossip-cdn member ls` to see the names.".to_owned(),
         )
         .into());
     }

@@ -54,7 +54,7 @@ pub(super) async fn check(ready: &Ready, service: &Service, state: &State) -> Re
 
 async fn check_with(needs_majority: bool, ready: &Ready, service: &Service, state: &State) -> Result<(), HttpError> {
     let obstacle = obstacle(ready, service, state).await?;
-    // A drain is reported last, so that it tells `gossip-cdn recover` that the node is otherwise well.
+    // A drain is reported last, so that it tells `gossip-cdn data recover` that the node is otherwise well.
     if needs_majority && matches!(obstacle, None | Some((Unreadiness::Draining, _))) {
         service.driver.barrier(Barrier::Quorum).await?;
     }
@@ -74,6 +74,7 @@ pub(super) async fn obstacle(ready: &Ready, service: &Service, state: &State) ->
         return Ok(Some((Unreadiness::StoreFailed, why)));
     }
     let signs = service.readiness(state.started.elapsed()).await?;
-    let drained = "This node is drained, so it accepts no uploads. Run `gossip-cdn drain --undo`, or remove --space 0 if it has that flag.";
+    let drained = "This node is drained, so it accepts no uploads. Run `gossip-cdn member drain --undo`, or remove \
+                   --space 0 if it has that flag.";
     Ok(signs.obstacle().or_else(|| signs.is_draining.then(|| (Unreadiness::Draining, drained.to_owned()))))
 }

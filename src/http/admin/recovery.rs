@@ -70,7 +70,7 @@ fn check_lost(barrier: Result<u64, Unavailable>, will_catch_up: bool) -> Result<
         Err(Unavailable::NoMajority | Unavailable::NoHistory | Unavailable::CatchingUp) => Ok(()),
         Err(Unavailable::Superseded) => Err(Error::Conflict(
             "superseded",
-            "Other nodes use another history, which takes precedence. Run `gossip-cdn adopt-history` instead; `gossip-cdn doctor` shows \
+            "Other nodes use another history, which takes precedence. Run `gossip-cdn message adopt` instead; `gossip-cdn doctor` shows \
              the id."
                 .into(),
         )),
@@ -85,7 +85,7 @@ fn refusal(error: RecoverError) -> Error {
         RecoverError::Unreachable(node) => Error::Busy(
             5,
             format!(
-                "The records of node {node} could not be fetched. If it is down, try again when `gossip-cdn members` shows it as dead."
+                "The records of node {node} could not be fetched. If it is down, try again when `gossip-cdn member ls` shows it as dead."
             ),
         ),
         RecoverError::Interrupted => {

@@ -80,7 +80,7 @@ fn log(event: &Event) {
         Event::HistoriesApart(member, founding) => tracing::warn!(
             %member, history = %founding.id,
             "this node and another member have separate message histories; choose the history to keep, and run \
-             `gossip-cdn adopt-history` on the nodes that have the other history"
+             `gossip-cdn message adopt` on the nodes that have the other history"
         ),
         Event::HistoryForked(fork) => tracing::error!(
             member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
@@ -90,8 +90,8 @@ fn log(event: &Event) {
         Event::NotTaken(address, why) => tracing::warn!(address, "the node at this address rejects this node's requests: {why}"),
         Event::EntranceSilent(address) => tracing::warn!(
             address,
-            "cannot join yet: a member that the invitation names does not answer; if it is behind NAT, run `gossip-cdn introduce URL` \
-             there, with the URL of this node"
+            "cannot join yet: a member that the invitation names does not answer; if it is behind NAT, run \
+             `gossip-cdn member introduce URL` there, with the URL of this node"
         ),
         Event::ForeignCaller(address) => tracing::error!(
             address,

@@ -137,7 +137,7 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
 
     run(at(newcomer), &["forget", &gone, "--yes"]).expect(0);
     eventually("the files are lost", || [holder, newcomer].iter().all(|node| files(node)["lost"] == 3));
-    assert!(run(at(newcomer), &["doctor"]).expect(1).text().contains("gossip-cdn salvage"));
+    assert!(run(at(newcomer), &["doctor"]).expect(1).text().contains("gossip-cdn data salvage"));
     assert_eq!(run(at(newcomer), &["salvage"]).expect(2).lines().len(), 2);
     assert_eq!(files(newcomer)["lost"], 3);
 

@@ -55,7 +55,7 @@ fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_bri
     assert_eq!(node.read(&node.upload("loose.txt", b"loose")).text(), "loose");
     node.read("/app/0").problem(503);
     node.read("/-/buckets/app").problem(503);
-    eventually("doctor advises a recovery", || run(at(node), &["doctor"]).text().contains("run `gossip-cdn recover`"));
+    eventually("doctor advises a recovery", || run(at(node), &["doctor"]).text().contains("run `gossip-cdn data recover`"));
     node.write("/app/refused", b"refused").problem(503);
     assert_eq!(node.read("/app/last?stale").text(), "last");
     assert_eq!(run(at(node), &["bucket", "ls", "app", "--stale"]).expect(0).lines().len(), 7);

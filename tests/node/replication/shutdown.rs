@@ -138,13 +138,13 @@ fn a_drain_names_unfinished_uploads_and_damaged_files() {
     let network = Network::placed(1, &[1 << 50, 1 << 24]);
     let (node, url) = (&network.nodes[0], &network.nodes[0].server.url);
     let (upload, path) = (begin_upload(node), node.upload("a.bin", &noise(200_000, 1)));
-    assert!(run(url, &["drain"]).expect(1).said.contains("1 unfinished multipart uploads"));
+    assert!(run(url, &["drain"]).expect(1).said.contains("1 unfinished multipart upload ("));
     assert_eq!(put_part(url, &upload, 1, b"the node is not drained").status, 200);
     let files = walkdir::WalkDir::new(node.data.join("payloads")).into_iter().flatten().filter(|entry| entry.file_type().is_file());
     files.filter(|file| file.path().extension().is_none()).for_each(|file| std::fs::write(file.path(), noise(200_000, 2)).unwrap());
-    assert!(run(url, &["drain", "--force"]).expect(1).said.contains("1 files could not be moved"));
+    assert!(run(url, &["drain", "--force"]).expect(1).said.contains("1 file could not be moved"));
     assert_eq!(node.delete(&path).status, 204);
-    assert!(run(url, &["drain", "--force"]).expect(0).text().contains("ends 1 unfinished multipart uploads"));
+    assert!(run(url, &["drain", "--force"]).expect(0).text().contains("ends 1 unfinished multipart upload ("));
     assert_eq!(s3(url, "DELETE", &upload, b"").status, 204);
     assert!(run(url, &["drain"]).expect(0).text().contains("can be shut down"));
 }

@@ -154,7 +154,7 @@ fn a_minority_answers_503_but_stale_and_public_reads_loose_blobs_and_eventual_bu
         for (method, path) in reads.iter().map(|path| ("GET", *path)).chain(others) {
             scope.spawn(move || assert!(ask(node, method, path, &[], b"new").problem(503).contains("changed nothing"), "{method} {path}"));
         }
-        scope.spawn(|| assert!(node.get(&link).problem(503).contains("gossip-cdn recover")));
+        scope.spawn(|| assert!(node.get(&link).problem(503).contains("gossip-cdn data recover")));
     });
     for path in reads {
         assert_eq!(node.read(&format!("{path}{}stale", if path.contains('?') { '&' } else { '?' })).status, 200, "{path}");

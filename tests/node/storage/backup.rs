@@ -92,7 +92,7 @@ fn damage_in_a_backup_is_reported_by_a_restore_and_repaired_by_verify() {
     assert_eq!(paths.each_ref().map(|path| restored.get(path).status), [503, 503, 200]);
     assert!(back_up(&restored, &folder.path().join("lacking"), &[]).expect(1).said.contains("lacks the contents of 2 files"));
 
-    assert!(back_up(&node, &dir, &["--verify"]).expect(0).said.contains("2 pieces are damaged"));
+    assert!(back_up(&node, &dir, &["--verify"]).expect(0).said.contains("found 2 damaged pieces"));
     restore(&dir, &repaired).expect(0);
     let manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(dir.join("backup.json")).unwrap()).unwrap();
     let dump = files(&dir).into_keys().find(|path| path.ends_with(manifest["database"].as_str().unwrap())).unwrap();
