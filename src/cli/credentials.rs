@@ -26,11 +26,10 @@ use super::address::{BlobName, NodeUrl};
 use super::client::Client;
 use super::connector::Pin;
 use super::error::CommandError;
+use super::local_node;
 use super::login::Logins;
 use super::screen::printable;
 
-/// The node of a user who has neither named one nor logged in.
-const DEFAULT_NODE: &str = "http://127.0.0.1:7701";
 /// How the ids of AWS's own keys begin.
 const AWS_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
 /// How long a node may take to answer a request that only serves to choose the key.
@@ -41,7 +40,7 @@ const PROBE: Duration = Duration::from_secs(10);
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Connection {
     /// Base URL of the node to connect to. If the node is locked, set GOSSIP_CDN_KEY=ID:SECRET or use `gossip-cdn
-    /// login` [default: the node of the last login, or http://127.0.0.1:7701]
+    /// login` [default: the node of the last login, or the one on this machine, usually http://127.0.0.1:7701]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE")]
     node: Option<NodeUrl>,
 }
@@ -93,7 +92,7 @@ impl Connection {
     /// A client that sends no key, and the saved keys.
     pub(crate) fn without_key(self) -> Result<(Client, Logins), CommandError> {
         let logins = Logins::load()?;
-        let node = self.node.map_or_else(|| logins.default.as_deref().unwrap_or(DEFAULT_NODE).parse(), Ok);
+        let node = self.node.map_or_else(|| logins.default.clone().unwrap_or_else(local_node::url).parse(), Ok);
         Ok((Client::new(node?), logins))
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `credentials`, `login` | which key is sent, and saved keys |
+//! | `credentials`, `login`, `local_node` | which node is called, which key is sent, and saved keys |
 //! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists, buckets and sites |
 //! | `network`, `doctor`, `placement` | members, diagnosis, replication settings |
 //! | `health`, `recover` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
@@ -25,6 +25,7 @@ mod error;
 mod get;
 mod health;
 mod list;
+mod local_node;
 mod login;
 mod messages;
 mod network;

@@ -68,6 +68,15 @@ fn a_key_from_the_environment_goes_only_to_the_named_node_and_only_if_that_is_lo
 }
 
 #[test]
+fn a_command_with_the_settings_of_a_node_finds_that_node() {
+    let (node, config) = (Node::start(&[]), tempfile::tempdir().unwrap());
+    let listen = at(&node).replace("http://127.0.0.1", "0.0.0.0");
+    let mut status = command("", &["status", "--json"]);
+    status.env_remove("GOSSIP_CDN_NODE").env("XDG_CONFIG_HOME", config.path()).env("GOSSIP_CDN_LISTEN", listen);
+    assert_eq!(ended(status.spawn().unwrap()).expect(0).json()["id"], node.id());
+}
+
+#[test]
 fn login_saves_a_verified_key_for_one_node_until_logout() {
     let (node, config) = (remote(), tempfile::tempdir().unwrap());
     let as_user = |arguments: &[&str]| {

@@ -1,0 +1,65 @@
+//! Finds the node on this machine, so that commands there work on whichever port it listens.
+//!
+//! A container has the node's settings in its environment, and the systemd service has them in a file.
+
+use std::fs;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use super::credentials::variable;
+
+const LISTEN: &str = "GOSSIP_CDN_LISTEN";
+/// The `EnvironmentFile` of the service. Only root and the service can read it.
+const SERVICE_SETTINGS: &str = "/etc/gossip-cdn/node.env";
+/// Where a node without settings listens.
+const DEFAULT_URL: &str = "http://127.0.0.1:7701";
+
+/// The base URL of the node on this machine. A node with a certificate accepts plain HTTP from there too.
+pub(crate) fn url() -> String {
+    let listen = variable(LISTEN).or_else(|| value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, LISTEN));
+    listen.as_deref().and_then(url_of).unwrap_or_else(|| DEFAULT_URL.to_owned())
+}
+
+/// The value of a variable in an environment file. As in systemd, the last assignment counts.
+fn value_in(file: &str, name: &str) -> Option<String> {
+    let (_, value) = file.lines().filter_map(|line| line.split_once('=')).rfind(|(key, _)| key.trim() == name)?;
+    Some(value.trim().trim_matches(['"', '\'']).to_owned())
+}
+
+/// The URL that leads to a listening address. Port 0 does not tell where the node is.
+fn url_of(listen: &str) -> Option<String> {
+    let mut address = listen.parse().ok().filter(|address: &SocketAddr| address.port() != 0)?;
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+    }
+    Some(format!("http://{address}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_assignment_counts_and_a_comment_does_not() {
+        for (file, value) in [
+            ("A=1\nAB=2\nA=3\n#A=4\n; A=5\n", Some("3")),
+            (" A = \"[::]:443\" \r\n", Some("[::]:443")),
+            ("A='1'", Some("1")),
+            ("B=A=1\nA\n", None),
+        ] {
+            assert_eq!(value_in(file, "A").as_deref(), value, "{file}");
+        }
+    }
+
+    #[test]
+    fn a_node_on_all_addresses_is_reached_through_loopback() {
+        for (listen, url) in [
+            ("0.0.0.0:443", Some("http://127.0.0.1:443")),
+            ("[::]:80", Some("http://[::1]:80")),
+            ("10.0.0.2:7701", Some("http://10.0.0.2:7701")),
+            ("0.0.0.0:0", None),
+            ("", None),
+        ] {
+            assert_eq!(url_of(listen).as_deref(), url, "{listen}");
+        }
+    }
+}
