@@ -10,6 +10,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
+use gossip_cdn_schema::status::Standing;
 use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
@@ -19,9 +20,8 @@ use super::screen::{Screen, entries, printable, table, text_of};
 use super::shares::is_local;
 use super::{Connection, Outcome};
 
-/// The reminder for a node that alone has its owner's key.
-pub(crate) const BACK_UP: &str = "only this node has the owner key, without which no node can ever join again; unless you have a backup, \
-                                  run `(umask 077; gossip-cdn key backup > owner.key)` and keep that file on another machine";
+/// The advice for a node that alone has its owner's key, and has never exported it.
+pub(crate) const BACK_UP: &str = "run `(umask 077; gossip-cdn key backup > owner.key)`, and keep that file on another machine";
 
 /// Arguments of `invite`.
 #[derive(Debug, Args)]
@@ -109,7 +109,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
     let client = connection.admin().await?;
-    let known: Members = client.json("/members").await?;
+    let (known, standing): (Members, Standing) = (client.json("/members").await?, client.json("/status").await?);
     let answer = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     let invitation = text_of(&answer, "invitation");
     screen.line(&format!("gossip-cdn node --join {invitation}"))?;
@@ -125,8 +125,9 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
              machines, restart the node with --listen 0.0.0.0:7701, and create a new invitation.",
         );
     }
-    if known.key_holders() == 1 {
-        screen.note(BACK_UP);
+    if known.key_holders() == 1 && standing.owner_key_exported.is_none() {
+        screen
+            .note(&format!("Only this node has the owner key, without which no node can join. When the new nodes have joined, {BACK_UP}."));
     }
     match at {
         Some(newcomer) => super::network::call(screen, &client, &newcomer).await,

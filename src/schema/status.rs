@@ -114,6 +114,8 @@ pub struct Standing {
     pub foreign_callers: Vec<String>,
     /// The addresses of the members that this node's invitation named.
     pub entrances: Vec<String>,
+    /// When `gossip-cdn key backup` last exported the owner key from this node (RFC 3339), or null if it never has.
+    pub owner_key_exported: Option<String>,
 }
 
 /// Why another node has rejected this one, in that node's words.

@@ -84,7 +84,7 @@ use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
-use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreError};
+use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreError, WallTime};
 pub use history::{History, HistorySize, PAGE_BYTES};
 use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
@@ -393,6 +393,21 @@ impl Store {
     /// returns.
     pub async fn take_key(&self, secret: [u8; 32]) -> Result<(), StoreError> {
         self.shared.queue.ask(|reply| Request::Key(secret, reply)).await
+    }
+
+    /// When the owner key was last exported from this node, or from the one whose backup it was restored from.
+    pub fn key_export(&self) -> Result<Option<WallTime>, StoreError> {
+        reading(|| self.shared.view()?.meta(tables::KEY_EXPORT))
+    }
+
+    /// Records an export of the owner key. It is durable when this returns.
+    pub async fn record_key_export(&self, time: WallTime) -> Result<(), StoreError> {
+        self.put_meta(tables::KEY_EXPORT, &time).await
+    }
+
+    async fn put_meta(&self, name: &'static str, value: &impl Serialize) -> Result<(), StoreError> {
+        let json = tables::to_json(&[], value).map_err(|error| StoreError(error.to_string()))?;
+        self.shared.queue.ask(|reply| Request::Meta(name, json, reply)).await
     }
 
     /// The persisted members, in the order of their node ids.

@@ -27,7 +27,7 @@ pub(super) fn exclusion(standing: &Standing, known: &Members, has_files: bool) -
 
 /// The findings about the other members, for a node that is inside its network.
 pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
-    let others = refusing_addresses(standing, known).chain(foreign_callers(standing, known)).chain(owner_key(known));
+    let others = refusing_addresses(standing, known).chain(foreign_callers(standing, known)).chain(owner_key(standing, known));
     [states(standing, known)].into_iter().chain(silent(known)).chain(others).collect()
 }
 
@@ -93,7 +93,8 @@ fn has_owner_key(known: &Members) -> bool {
 /// The node was invited, but has never met a member.
 fn not_joined(standing: &Standing, known: &Members) -> Option<Finding> {
     let entrances = list(&standing.entrances).filter(|_| is_alone(known))?;
-    let otherwise = if has_owner_key(known) { "run `gossip-cdn introduce URL` here, with the URL of a running member" } else { REINVITE };
+    let otherwise =
+        if has_owner_key(known) { "run `gossip-cdn member introduce URL` here, with the URL of a running member" } else { REINVITE };
     let remedy = format!(
         "check that a member runs there. If it is behind NAT, run `gossip-cdn member introduce {}` on its machine; otherwise {otherwise}",
         printable(&standing.address)
@@ -127,7 +128,7 @@ fn refusing_addresses<'a>(standing: &'a Standing, known: &'a Members) -> impl It
 }
 
 /// Whether the network could still get new nodes after the loss of this one.
-fn owner_key(known: &Members) -> Option<Finding> {
+fn owner_key(standing: &Standing, known: &Members) -> Option<Finding> {
     // An open network has no owners, and a single node has nothing to rejoin.
     known.own_entry().filter(|own| own.owner.is_some() && !is_alone(known))?;
     match known.key_holders() {
@@ -136,8 +137,10 @@ fn owner_key(known: &Members) -> Option<Finding> {
             "no member has the owner key, so nobody can invite or expel nodes",
             "restart one of your nodes with `--join owner.key` (the file from `gossip-cdn key backup`)",
         )),
-        // The node cannot know whether a backup is kept.
-        1 if has_owner_key(known) => Some(Finding::unknown("owner key", BACK_UP)),
+        1 if has_owner_key(known) => Some(match &standing.owner_key_exported {
+            Some(time) => Finding::fine("owner key", format!("only this node has it, and it was backed up at {time}")),
+            None => Finding::warning("owner key", "only this node has it, and without it no node can ever join again", BACK_UP),
+        }),
         _ => None,
     }
 }

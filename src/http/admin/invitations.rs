@@ -145,6 +145,10 @@ pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, 
 pub(crate) async fn back_up(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
     let key = owner_key(&service)?.backup(entrances(members(&service).await?.iter())).to_string();
+    // The export matters most when the disk is failing, so it does not depend on a write.
+    if let Err(error) = service.store.record_key_export((service.wall)()).await {
+        tracing::warn!(%error, "cannot record the export of the owner key, so the reminder to back it up will stay");
+    }
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(KeyBackup { key }))
 }
 

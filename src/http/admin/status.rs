@@ -87,6 +87,8 @@ fn standing(service: &Service, told: &Status) -> Standing {
         refusals: told.refusals.iter().map(|(address, why)| (address.clone(), RefusalReason(why.clone()))).collect(),
         foreign_callers: told.foreign_callers.clone(),
         entrances: credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address).collect(),
+        // A node whose store fails must still report its status.
+        owner_key_exported: service.store.key_export().ok().flatten().map(rfc3339),
     }
 }
 

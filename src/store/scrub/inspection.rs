@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt as _;
 use gossip_cdn_protocol::{ContentHash, StoreError};
-use redb::Error;
 use serde::{Deserialize, Serialize};
 
 use crate::payloads::damage::Evidence;
@@ -17,7 +16,6 @@ use crate::payloads::medium::Medium;
 use crate::payloads::verified::Groups;
 use crate::payloads::{self, FirstReading, PayloadReader, ReadError};
 use crate::tables::rows;
-use crate::writer::queue::Request;
 use crate::{Store, reading, tables};
 
 /// How many bytes of a payload are checked in one step.
@@ -159,7 +157,6 @@ impl Store {
 
     /// Stores the progress of a scrub. It is durable when this returns.
     pub async fn keep_scrub(&self, state: &ScrubState) -> Result<(), StoreError> {
-        let json = tables::to_json(&[], state).map_err(|error: Error| StoreError(error.to_string()))?;
-        self.shared.queue.ask(|reply| Request::Scrub(json, reply)).await
+        self.put_meta(tables::SCRUB, state).await
     }
 }

@@ -166,7 +166,7 @@ impl Committer {
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
                 Request::Schedule(rows, _) => changes.reschedule(rows),
-                Request::Scrub(state, _) => changes.note(tables::SCRUB, state),
+                Request::Meta(name, value, _) => changes.note(name, value),
                 Request::Payload(..) | Request::Reopen(_) | Request::Checkpoint(_) | Request::Evict(_) | Request::Wake => (),
             }
         }

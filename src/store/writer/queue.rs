@@ -41,8 +41,8 @@ pub(crate) enum Request {
     Payload(PayloadRow, Option<Reply>),
     /// Makes that Ed25519 seed the key of this node. Its incarnations begin anew.
     Key([u8; 32], Reply),
-    /// Stores the progress of the scrub.
-    Scrub(Vec<u8>, Reply),
+    /// Stores a single value under its name.
+    Meta(&'static str, Vec<u8>, Reply),
     /// Adds (true) or removes (false) rows of the schedule.
     Schedule(Vec<(Vec<u8>, bool)>, Reply),
     /// Notes what happened in the remote tier.
@@ -71,7 +71,7 @@ impl Request {
             Self::Persist(_, rows, _) => rows,
             Self::Payload(row, _) => std::slice::from_ref(row),
             Self::Key(..)
-            | Self::Scrub(..)
+            | Self::Meta(..)
             | Self::Schedule(..)
             | Self::RemoteTier(..)
             | Self::Reopen(_)
@@ -85,7 +85,7 @@ impl Request {
         match self {
             Self::Persist(.., reply)
             | Self::Key(_, reply)
-            | Self::Scrub(_, reply)
+            | Self::Meta(.., reply)
             | Self::Schedule(_, reply)
             | Self::RemoteTier(_, reply)
             | Self::Reopen(reply)

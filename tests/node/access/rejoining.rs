@@ -22,14 +22,31 @@ fn lose_disk(node: &mut Node) {
 }
 
 #[test]
+fn the_reminder_to_back_up_the_owner_key_ends_with_the_backup() {
+    let mut founder = Node::start(&["--closed"]);
+    let _member = founder.add_member(&[]);
+    let reminds = |node: &Node| {
+        [run(at(node), &["invite"]).expect(0).said.contains("key backup"), run(at(node), &["doctor"]).text().contains("key backup")]
+    };
+    assert_eq!(reminds(&founder), [true, true]);
+    let backup = closed::run(&founder, &["key", "backup"]);
+    assert_eq!(reminds(&founder), [false, false]);
+    founder.server.kill();
+    founder.restart();
+    assert_eq!(reminds(&founder), [false, false]);
+    assert!(run(at(&founder), &["doctor"]).text().contains("it was backed up at 20"));
+
+    let second_holder = Node::start(&["--join", backup.trim()]);
+    eventually("it knows that two nodes have the key", || reminds(&second_holder) == [false, false]);
+}
+
+#[test]
 fn a_founder_that_lost_its_disk_is_diagnosed_on_both_sides_and_rejoins_with_the_key_backup() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut founder = Node::start_with(Start { flags: vec!["--closed".into()], log: Some(log.path().into()), ..Start::default() });
-    assert!(run(at(&founder), &["invite"]).expect(0).said.contains("key backup"));
     // This backup lists no other member.
     let backup = closed::run(&founder, &["key", "backup"]);
     let member = founder.add_member(&[]);
-    assert!(run(at(&founder), &["doctor"]).text().contains("key backup"));
     let blob = member.upload("a.txt", b"kept");
 
     lose_disk(&mut founder);
@@ -45,8 +62,6 @@ fn a_founder_that_lost_its_disk_is_diagnosed_on_both_sides_and_rejoins_with_the_
     founder.introduce(&member);
     eventually("it has the data again", || founder.read(&blob).body == b"kept");
     eventually("nobody is blamed", || !run(at(&member), &["doctor"]).text().contains("another network"));
-    let _second_holder = Node::start(&["--join", backup.trim()]);
-    eventually("two nodes have the key", || !run(at(&founder), &["invite"]).expect(0).said.contains("key backup"));
 }
 
 #[test]
