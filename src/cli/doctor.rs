@@ -138,7 +138,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
         findings.extend(inspect_network(client, status, &placement).await.unwrap_or_else(unreadable));
     }
     findings.extend(bootstraps(status));
-    findings.extend([consensus::two_voters, exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
+    findings.extend([exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
     findings
 }
 
@@ -159,6 +159,7 @@ async fn inspect_network(client: &Client, status: &Value, placement: &Value) -> 
     if !versions::has_incompatible_voter(status) {
         findings.push(consensus::history(status, &known, readiness::misses_majority(client, &known).await));
     }
+    findings.extend(consensus::two_voters(status, &known));
     Ok(findings)
 }
 

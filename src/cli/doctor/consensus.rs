@@ -39,9 +39,14 @@ pub(super) fn history(status: &Value, members: &Members, misses_majority: bool) 
 }
 
 /// Warns if there are two voters, because neither may fail.
-pub(super) fn two_voters(status: &Value) -> Option<Finding> {
-    let remedy = "add a third node, or use `gossip-cdn bucket consistency BUCKET eventual` for buckets that must work without the other \
-                  node; if one of the two is lost for good, run `gossip-cdn recover` on the other";
+pub(super) fn two_voters(status: &Value, members: &Members) -> Option<Finding> {
+    let has_third = members.current().filter(|member| member.state == Alive && members.is_own(member)).count() > 2;
+    let remedy = if has_third {
+        "wait: a third node has joined, and gets its vote when it has caught up. If that takes long, run `gossip-cdn doctor` there"
+    } else {
+        "add a third node, or use `gossip-cdn bucket consistency BUCKET eventual` for buckets that must work without the other \
+         node; if one of the two is lost for good, run `gossip-cdn data recover` on the other"
+    };
     let detail = "two nodes vote, so strong buckets and conditional writes fail while either has crashed or is cut off";
     (entries(&status["epoch"], "voters").count() == 2).then(|| Finding::warning("voters", detail, remedy))
 }
@@ -204,7 +209,17 @@ mod tests {
 
     #[test]
     fn only_two_voters_are_a_warning() {
-        let warns = |count: usize| two_voters(&json!({"epoch": {"voters": vec!["a"; count]}})).is_some();
+        let warns = |count: usize| two_voters(&json!({"epoch": {"voters": vec!["a"; count]}}), &Members::default()).is_some();
         assert_eq!([1, 2, 3].map(warns), [false, true, false]);
+    }
+
+    #[test]
+    fn a_third_node_is_not_asked_for_if_it_has_just_joined() {
+        for (state, remedy) in [(Alive, "wait"), (Dead, "add a third node")] {
+            let mut members = members(&[("a", Alive), ("b", Alive), ("c", state)]);
+            members.members[0].is_self = true;
+            let finding = two_voters(&json!({"epoch": {"voters": ["a", "b"]}}), &members).unwrap();
+            assert!(finding.remedy.unwrap().starts_with(remedy), "{state:?}");
+        }
     }
 }
