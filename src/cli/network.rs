@@ -57,6 +57,9 @@ pub struct StatusArgs {
 /// Arguments of `ready`.
 #[derive(Debug, Args)]
 pub struct ReadyArgs {
+    /// Also require that a majority of the voters answers, which strong buckets need
+    #[arg(long)]
+    strong: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -112,7 +115,8 @@ pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
 pub(crate) async fn ready(arguments: ReadyArgs) -> Outcome {
     let (mut client, _) = arguments.connection.without_key()?;
     client.time_limit = READY;
-    client.success(client.read("/readyz").send()).await.map(|_| Tally::default())
+    let path = if arguments.strong { "/readyz?strong" } else { "/readyz" };
+    client.success(client.read(path).send()).await.map(|_| Tally::default())
 }
 
 /// A row for each value in `value`, named by its path. So the fields of a newer node are shown too.

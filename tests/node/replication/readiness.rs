@@ -3,6 +3,7 @@
 use gossip_cdn_cluster::{Network, Node, alive, eventually};
 
 use crate::access::closed::{join, run};
+use crate::commands::cli;
 
 fn is_ready(node: &Node) -> bool {
     node.get("/readyz").status == 200
@@ -47,6 +48,8 @@ fn one_of_two_voters_is_ready_alone_but_not_for_strong_buckets() {
     eventually("both answer", || network.nodes[0].get("/readyz?strong").status == 200);
     network.nodes[1].server.kill();
     network.nodes[0].get("/readyz?strong").problem(503);
+    cli::run(&network.nodes[0].server.url, &["ready"]).expect(0);
+    assert!(cli::run(&network.nodes[0].server.url, &["ready", "--strong"]).expect(1).said.contains("majority"));
     assert!(is_ready(&network.nodes[0]));
     let metrics = network.nodes[0].get("/metrics").text();
     assert!(metrics.contains("gossip_cdn_voters 2\n") && !metrics.contains("gossip_cdn_barriers_failed_total 0\n"), "{metrics}");
