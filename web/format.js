@@ -1,4 +1,6 @@
 // Formats numbers, sizes, times and names for display.
+//
+// The text is English and needs no `Intl`, whose first use would delay the first screen by a sixth.
 
 const UNITS = ['bytes', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'];
 
@@ -10,7 +12,7 @@ export function size(bytes) {
   return `${number >= 100 ? Math.round(number) : number.toFixed(1)} ${UNITS[unit]}`;
 }
 
-export const count = (number) => number.toLocaleString('en');
+export const count = (number) => String(number).replace(/\B(?=(\d{3})+$)/g, ',');
 
 /** A length of time, in its largest unit. */
 export function span(seconds) {
@@ -26,16 +28,18 @@ export function ago(time, now = Date.now()) {
   if (!Number.isFinite(seconds)) return '';
   if (seconds < 5) return 'just now';
   if (seconds < 86400 * 30) return `${span(seconds)} ago`;
-  return new Date(time).toLocaleDateString('en', { year: 'numeric', month: 'short', day: 'numeric' });
+  return day(new Date(time));
 }
 
-export const date = (time) => new Date(time).toLocaleString('en', { dateStyle: 'medium', timeStyle: 'medium' });
+/** Such as "Dec 5, 2026". */
+const day = (moment) => moment.toDateString().replace(/^\w+ (\w+) 0?(\d+) /, '$1 $2, ');
 
-/** The time of day, and before today the day. */
-export function clock(time) {
-  const day = new Date(time).toDateString() === new Date().toDateString() ? {} : { day: 'numeric', month: 'short' };
-  return new Date(time).toLocaleString('en', { ...day, hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23' });
-}
+const timeOfDay = (moment) => [moment.getHours(), moment.getMinutes(), moment.getSeconds()].map((part) => String(part).padStart(2, '0')).join(':');
+
+export const date = (time) => `${day(new Date(time))}, ${timeOfDay(new Date(time))}`;
+
+/** The time of day, with the date unless that is today. */
+export const clock = (time) => (day(new Date(time)) === day(new Date()) ? timeOfDay(new Date(time)) : date(time));
 
 /** The host and port of a base URL. */
 export const host = (address) => address.replace(/^[a-z]+:\/\//i, '');

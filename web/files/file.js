@@ -2,7 +2,7 @@
 
 import { credentials, read } from '../api.js';
 import { commands, confirmed, h, show, toast } from '../dom.js';
-import { brief, called, date, host, size, tame } from '../format.js';
+import { brief, called, count, date, host, size, tame } from '../format.js';
 import { calmly, follow } from '../live.js';
 import { mark } from '../network/marks.js';
 import { failed, notice, problem } from '../notices.js';
@@ -113,7 +113,7 @@ function places(blob, answer, members) {
 function facts(blob, found) {
   const clock = Object.entries(blob.clock);
   const rows = [
-    [texts.size, `${size(blob.size)}${blob.size >= 1024 ? ` (${blob.size.toLocaleString('en')} bytes)` : ''}`], [texts.type, blob.media_type],
+    [texts.size, `${size(blob.size)}${blob.size >= 1024 ? ` (${count(blob.size)} bytes)` : ''}`], [texts.type, blob.media_type],
     [texts.written, `${date(blob.created)}, ${texts.by} ${brief(blob.origin)}`], [texts.id, h('code', null, blob.id)],
     [texts.blake3, h('code', null, blob.blake3)], [texts.sha256, h('code', null, blob.sha256)],
     [texts.version, h('code', null, blob.version)],

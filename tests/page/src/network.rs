@@ -124,17 +124,18 @@ fn a_lag_told_a_round_ago_says_when_and_midnight_is_the_hour_zero() {
     browser.says("h1", "Network");
     let told = browser.js_later(
         "const done = arguments[arguments.length - 1]; (async () => { \
-         const { compare, showMembers } = await import('/-/assets/network/members.js'); const { clock } = await import('/-/assets/format.js'); \
+         const { compare, showMembers } = await import('/-/assets/network/members.js'); const { clock, count } = await import('/-/assets/format.js'); \
          const before = (seconds) => new Date(Date.now() - seconds * 1000).toISOString(); \
          const member = (id, seconds) => ({ id, address: `http://${id}:1`, state: 'alive', incarnation: 1, root: 'r', records: 1, wanted: 2, messages: 0, history: null, reported: before(seconds) }); \
          const members = [member('now', 0), member('late', 30)]; const place = document.createElement('div'); \
          compare(members); showMembers(place, members); \
-         return [...place.querySelectorAll('td.lag')].map((cell) => cell.textContent).concat(clock('2026-01-02T00:05:00')); \
+         return [...place.querySelectorAll('td.lag')].map((cell) => cell.textContent).concat(clock('2026-01-02T00:05:00'), [999, 1000, 1234567].map(count).join(' ')); \
          })().then(done, (fault) => done([String(fault)]));",
     );
     assert_eq!(told[0], "2 files");
     assert_eq!(told[1], "2 files reported 30 s ago");
-    assert!(told[2].as_str().unwrap().contains("00:05:00"), "{told}");
+    assert_eq!(told[2], "Jan 2, 2026, 00:05:00");
+    assert_eq!(told[3], "999 1,000 1,234,567");
 }
 
 #[test]
