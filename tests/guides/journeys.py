@@ -72,19 +72,26 @@ def ready(*machines):
 
 
 def is_safe(machine):
-    """Waits until three nodes are alive and vote, and `doctor` finds all copies and no fault."""
+    """Waits until three nodes are alive and vote, and `doctor` finds all copies and has no advice."""
     def check():
         report = machine.sh("gossip-cdn doctor")
         find(r"\A(fine) +data", report)
         find(r"3 of 3 voters", report)
+        assert "->" not in report, report
     eventually(check, 180)
+
+
+def save_owner_key(guide):
+    """Runs the block that lists the members and saves the owner key, once all three nodes have joined."""
+    eventually(lambda: find(r"(?s)(alive.*){3}", guide.internet.machines["node1"].sh("gossip-cdn member ls")))
+    return guide.next()
 
 
 def photos(guide, internet):
     from browser import share_album
     from PIL import Image
 
-    internet.add("server", 1)
+    server = internet.add("server", 1)
     computer = internet.add("computer", 10)
     internet.point("photos.example.org", 1)
     computer.sh("apt install -y ./*.deb; mkdir holiday")
@@ -94,6 +101,8 @@ def photos(guide, internet):
 
     root_key = key(guide.next())
     eventually(lambda: computer.sh("curl -f https://photos.example.org/readyz"))
+    expect(computer, "curl -sI http://photos.example.org/", "(?i)location: https://photos.example.org/")
+    expect(server, "gossip-cdn doctor", "^fine +ready")
     share_album("photos.example.org", "203.0.113.1", root_key, album)
     link = find(r"^https://\S+share\S+", guide.next(stdin=root_key + "\n"))
     computer.sh(f"curl -fs -o album.zip '{link}&zip'")
@@ -135,7 +144,9 @@ def minio(guide, internet):
     ready(*nodes)
     eventually(lambda: find("3 of 3 voters", guide.run(guide.position)))
     eventually(lambda: find(r"^fine +data", guide.run(guide.position)))
+    find("key backup", guide.next())
     guide.next()
+    expect(nodes[0], "docker exec gossip-cdn gossip-cdn doctor", "^fine +owner key")
 
     nodes[0].sh("docker kill gossip-cdn")
     compare = "RCLONE_CONFIG_NEW_ENDPOINT=http://10.0.0.3:7701 rclone check --download old/media new:media"
@@ -165,7 +176,9 @@ def site(guide, internet):
     ready(nodes[0])
     output = guide.next()
     guide.next(INVITATION=invitation(output))
-    ready(*nodes)
+    save_owner_key(guide)
+    for node in nodes:
+        is_safe(node)
     for host in [1, 2, 3]:
         curl = f"curl -f --resolve cdn.example.org:443:203.0.113.{host} https://cdn.example.org/readyz"
         eventually(lambda: computer.sh(curl), 180)
@@ -204,7 +217,7 @@ def cdn(guide, internet):
     guide.next()
     ready(nodes[0])
     guide.next(INVITATION=invitation(guide.next()))
-    ready(*nodes)
+    save_owner_key(guide)
     answers = guide.next().splitlines()
     assert len(answers) == 6 and all("hit" in answer for answer in answers[1::2]), answers
     assert log.read_text().count("style.css") == 1, log.read_text()
@@ -216,10 +229,27 @@ def cdn(guide, internet):
     style.write_text("changed")
     each_node_serves("old")
     find("3 of 3 nodes", guide.next())
-    each_node_serves("changed")
+    # The checks of the test come last, so that they do not raise the hit rate.
+    guide.next()
     output = guide.next()
-    find(r"www\.example\.org\.hit_rate +0\.\d*[1-9]", output)
+    find(r"www\.example\.org\.hit_rate +0\.[5-9]", output)
+    each_node_serves("changed")
     eventually(lambda: computer.sh(f"curl -fsS -u {key(output)} https://cdn.example.org/status"))
+
+
+def nightly_backup_runs(machine):
+    """Makes the timer believe that it has missed a night, and waits for a new backup."""
+    timer, manifest = "gossip-cdn-backup@mnt-backups-cdn.timer", machine.root / "mnt/backups/cdn/backup.json"
+    before = manifest.read_text()
+    machine.sh(f"""systemctl is-enabled {timer}
+        systemctl stop {timer}
+        touch --date '2 days ago' /var/lib/systemd/timers/stamp-{timer}
+        systemctl start {timer}""")
+
+    def is_replaced():
+        assert manifest.read_text() != before, machine.sh("journalctl -u 'gossip-cdn-backup@*'")
+    eventually(is_replaced)
+    expect(machine, "systemctl show -p ActiveState gossip-cdn-backup@mnt-backups-cdn", "=inactive", 30)
 
 
 def operate(guide, internet):
@@ -240,14 +270,18 @@ def operate(guide, internet):
     output = guide.next()
     join = guide.position
     guide.next(INVITATION=invitation(output))
-    ready(node2, node3)
-    find("through a relay", guide.next(wait=True))
-    is_safe(node1)
+    expect(node1, "gossip-cdn member ls", "through a relay", 60)
+    save_owner_key(guide)
+    guide.next()
+    for node in (node1, node2, node3):
+        is_safe(node)
 
     guide.next()
     query = "curl -s 127.0.0.1:9090/api/v1/"
     expect(node3, query + "query -d 'query=sum(up)'", r',"3"\]', 120)
     guide.next()
+    find("/mnt/backups/cdn holds node1", guide.next())
+    nightly_backup_runs(node1)
 
     node2.destroy()
     expect(node3, query + "alerts", "GossipCdnNodeDown", 90)
@@ -273,8 +307,9 @@ def operate(guide, internet):
     guide.next()
     is_safe(node1)
     guide.next()
+    nightly_backup_runs(node1)
     for name in ["hello", "later"]:
-        expect(node1, f"gossip-cdn get $GOSSIP_CDN_NODE/test/{name}.txt -o -", f"^{name}$")
+        expect(node1, f"gossip-cdn get http://127.0.0.1:443/test/{name}.txt -o -", f"^{name}$")
     invitation(node1.sh("gossip-cdn invite"))
 
 
