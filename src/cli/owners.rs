@@ -200,7 +200,12 @@ fn consequences(nodes: &[&MemberResponse], keys: Option<&Value>) -> String {
 }
 
 pub(crate) async fn back_up(screen: &Screen, connection: Connection) -> Outcome {
-    screen.line(&text_of(&connection.admin().await?.change(Method::POST, "/key/backup").await?, "key"))?;
+    let client = connection.admin().await?;
+    screen.line(&text_of(&client.change(Method::POST, "/key/backup").await?, "key"))?;
+    // The export matters most when the node's disk is failing, so it does not depend on a write there.
+    if let Err(error) = client.success(client.write(Method::POST, "/key/backup/confirm").send()).await {
+        screen.note(&format!("The key is complete, but the node could not record its export, and will remind you again: {error}"));
+    }
     screen.note(
         "Keep this key secret, and store it away from this machine. It never expires. To restore it, save it in a \
          file and start a node with `--join FILE`. The backup lists the current members. Make a new one when they change.",

@@ -138,7 +138,7 @@ fn owner_key(standing: &Standing, known: &Members) -> Option<Finding> {
             "restart one of your nodes with `--join owner.key` (the file from `gossip-cdn key backup`)",
         )),
         1 if has_owner_key(known) => Some(match &standing.owner_key_exported {
-            Some(time) => Finding::fine("owner key", format!("only this node has it, and it was backed up at {time}")),
+            Some(time) => Finding::fine("owner key", format!("only this node has it; keep the file that you exported at {time}")),
             None => Finding::warning("owner key", "only this node has it, and without it no node can ever join again", BACK_UP),
         }),
         _ => None,

@@ -23,7 +23,8 @@ pub(super) fn without_relay(known: &Members) -> Option<Finding> {
     };
     (!relays.is_empty() && !relays.iter().any(is_up)).then(|| {
         let relays = addresses(known, relays.iter().map(String::as_str));
-        let detail = format!("this node is behind NAT or a firewall, and its relays do not answer: {relays}. Other hidden nodes may seem dead");
+        let detail =
+            format!("this node is behind NAT or a firewall, and its relays do not answer: {relays}. Other hidden nodes may seem dead");
         let remedy = "check this machine's connection, and start those nodes. If they are gone or have moved, run \
                       `gossip-cdn member introduce URL` on each hidden node, with the URL of a member that accepts connections \
                       (see docs/nat.md)";

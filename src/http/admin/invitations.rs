@@ -145,11 +145,18 @@ pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, 
 pub(crate) async fn back_up(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
     let key = owner_key(&service)?.backup(entrances(members(&service).await?.iter())).to_string();
-    // The export matters most when the disk is failing, so it does not depend on a write.
-    if let Err(error) = service.store.record_key_export((service.wall)()).await {
-        tracing::warn!(%error, "cannot record the export of the owner key, so the reminder to back it up will stay");
-    }
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(KeyBackup { key }))
+}
+
+/// Records that the client has saved the exported key, which ends the reminders to back it up.
+#[utoipa::path(tag = "node", responses(
+    (status = 204, description = "Recorded"),
+    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
+#[post("/key/backup/confirm")]
+pub(crate) async fn confirm_backup(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    owner_key(&service)?;
+    service.store.record_key_export((service.wall)()).await.map_err(Error::from)?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 async fn put_out(service: &Service, key: &OwnerKey, member: &Member, scope: Scope) -> Result<Member, Error> {

@@ -84,6 +84,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("POST /members/{id}/expel", "", Only("admin-key root")),
     ("POST /owners/{name}/expel", "/owners/ada/expel", Only("admin-key root")),
     ("POST /key/backup", "", Only("admin-key")),
+    ("POST /key/backup/confirm", "", Only("admin-key")),
     ("POST /-/backup", "", Only("admin-key")),
     ("GET /-/buckets", "", AnyKey),
     ("GET /-/buckets/{bucket}", "/-/buckets/app", AdminsAnd("read read:app admin:app")),

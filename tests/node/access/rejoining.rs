@@ -7,7 +7,7 @@ use gossip_cdn_cluster::{Node, Server, Start, alive, eventually, isolate, node_b
 
 use super::closed;
 use super::locking::logs;
-use crate::commands::cli::{at, run};
+use crate::commands::cli::{at, command, run};
 
 /// Waits until `doctor` says something, checks that it fails, and returns its report.
 fn diagnosis(node: &Node, expected: &str) -> String {
@@ -28,13 +28,15 @@ fn the_reminder_to_back_up_the_owner_key_ends_with_the_backup() {
     let reminds = |node: &Node| {
         [run(at(node), &["invite"]).expect(0).said.contains("key backup"), run(at(node), &["doctor"]).text().contains("key backup")]
     };
+    let full_disk = std::fs::File::create("/dev/full").unwrap();
+    assert!(!command(at(&founder), &["key", "backup"]).stdout(full_disk).output().unwrap().status.success());
     assert_eq!(reminds(&founder), [true, true]);
     let backup = closed::run(&founder, &["key", "backup"]);
     assert_eq!(reminds(&founder), [false, false]);
     founder.server.kill();
     founder.restart();
     assert_eq!(reminds(&founder), [false, false]);
-    assert!(run(at(&founder), &["doctor"]).text().contains("it was backed up at 20"));
+    assert!(run(at(&founder), &["doctor"]).text().contains("that you exported at 20"));
 
     let second_holder = Node::start(&["--join", backup.trim()]);
     eventually("it knows that two nodes have the key", || reminds(&second_holder) == [false, false]);

@@ -56,6 +56,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/blobs"),
     ("post", "/invitations"),
     ("post", "/key/backup"),
+    ("post", "/key/backup/confirm"),
     ("post", "/members"),
     ("post", "/members/{id}/expel"),
     ("post", "/messages"),
