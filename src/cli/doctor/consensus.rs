@@ -42,7 +42,7 @@ pub(super) fn history(status: &Value, members: &Members, misses_majority: bool) 
 pub(super) fn two_voters(status: &Value, members: &Members) -> Option<Finding> {
     let has_third = members.current().filter(|member| member.state == Alive && members.is_own(member)).count() > 2;
     let remedy = if has_third {
-        "wait: a third node has joined, and gets its vote when it has caught up. If that takes long, run `gossip-cdn doctor` there"
+        "wait a minute if the third node has just joined. If it runs with --no-vote, restart it without that flag, or add another node"
     } else {
         "add a third node, or use `gossip-cdn bucket consistency BUCKET eventual` for buckets that must work without the other \
          node; if one of the two is lost for good, run `gossip-cdn data recover` on the other"
