@@ -7,7 +7,6 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::credentials::variable;
 
-const LISTEN: &str = "GOSSIP_CDN_LISTEN";
 /// The `EnvironmentFile` of the service. Only root and the service can read it.
 const SERVICE_SETTINGS: &str = "/etc/gossip-cdn/node.env";
 /// Where a node without settings listens.
@@ -15,8 +14,16 @@ const DEFAULT_URL: &str = "http://127.0.0.1:7701";
 
 /// The base URL of the node on this machine. A node with a certificate accepts plain HTTP from there too.
 pub(crate) fn url() -> String {
-    let listen = variable(LISTEN).or_else(|| value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, LISTEN));
-    listen.as_deref().and_then(url_of).unwrap_or_else(|| DEFAULT_URL.to_owned())
+    let of_service = |name: &str| value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, name);
+    listen(variable).or_else(|| listen(of_service)).as_deref().and_then(url_of).unwrap_or_else(|| DEFAULT_URL.to_owned())
+}
+
+/// The address that a node with these variables listens on, if they or its configuration file set one.
+fn listen(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    variable("GOSSIP_CDN_LISTEN").or_else(|| {
+        let config: toml::Table = fs::read_to_string(variable("GOSSIP_CDN_CONFIG")?).ok()?.parse().ok()?;
+        Some(config.get("listen")?.as_str()?.to_owned())
+    })
 }
 
 /// The value of a variable in an environment file. As in systemd, the last assignment counts.
@@ -47,6 +54,16 @@ mod tests {
             ("B=A=1\nA\n", None),
         ] {
             assert_eq!(value_in(file, "A").as_deref(), value, "{file}");
+        }
+    }
+
+    #[test]
+    fn the_variable_takes_precedence_over_the_configuration_file() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&config, "name = 'a'\nlisten = '0.0.0.0:1' # all addresses\n").unwrap();
+        for (more, address) in [("", "0.0.0.0:1"), ("GOSSIP_CDN_LISTEN=0.0.0.0:2", "0.0.0.0:2")] {
+            let file = format!("GOSSIP_CDN_CONFIG={}\n{more}", config.path().display());
+            assert_eq!(listen(|name| value_in(&file, name)).as_deref(), Some(address));
         }
     }
 
