@@ -105,7 +105,7 @@ pub(crate) async fn unshare(screen: &Screen, UnshareArgs { token, connection }: 
     Ok(Tally::default())
 }
 
-/// Moves a link that works only on this machine to the node's advertised address, if other machines can use that.
+/// Moves a link that works only on this machine to the address that the node offers, if other machines can use that.
 fn for_others(link: String, advertised: &str) -> String {
     if is_local(&link) && !is_local(advertised) { format!("{advertised}{}", split_link(&link).1) } else { link }
 }

@@ -370,6 +370,8 @@ impl NodeConfig {
             address: advertised.url.clone(),
             is_address_unknown: advertised.is_unknown,
             public_url: self.public_url.clone(),
+            // The authority validates a name on port 443, so that port leads to the node.
+            https_url: self.acme.as_ref().and_then(|acme| acme.names.first()).map(|name| format!("https://{name}")),
             cluster: self.cluster.clone(),
             limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
             admin_key,

@@ -62,7 +62,7 @@ pub(crate) async fn share(
     let token = service.create_link(&principal, &shared, query.seconds.unwrap_or(WEEK))?;
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(ShareResponse {
         url: format!("{}{path}?{PARAMETER}={token}", origin_of(&request, &service.settings)),
-        node: service.settings.address.clone(),
+        node: service.settings.https_url.as_ref().unwrap_or(&service.settings.address).clone(),
         until: rfc3339(token.claims.until),
         private: !service.allows(&Principal::Anonymous, Right::Read, resource),
     }))

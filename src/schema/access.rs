@@ -67,7 +67,8 @@ pub struct ShareResponse {
     /// The link, under the node's public URL if it has one, or else under the address that the client used. Its path
     /// and query work on every node of the same owner.
     pub url: String,
-    /// The base URL under which other nodes reach this node. Use it if `url` has an address that is only local.
+    /// A base URL for other machines: HTTPS with the node's first `--tls-name`, or else its advertised address. Use it
+    /// if `url` has an address that is only local.
     pub node: String,
     /// When the link expires.
     pub until: String,

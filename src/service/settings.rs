@@ -20,6 +20,8 @@ pub struct Settings {
     pub is_address_unknown: bool,
     /// The base URL of links; if `None`, links use the one that each client uses.
     pub public_url: Option<String>,
+    /// The base URL with the first name for which the node gets a certificate itself.
+    pub https_url: Option<String>,
     /// The cluster.
     pub cluster: String,
     /// Limits of uploads.

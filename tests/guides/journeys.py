@@ -104,6 +104,7 @@ def photos(guide, internet):
     expect(computer, "curl -sI http://photos.example.org/", "(?i)location: https://photos.example.org/")
     expect(server, "gossip-cdn doctor", "^fine +ready")
     share_album("photos.example.org", "203.0.113.1", root_key, album)
+    expect(server, "gossip-cdn share photos/holiday/", "^https://photos.example.org/")
     link = find(r"^https://\S+share\S+", guide.next(stdin=root_key + "\n"))
     computer.sh(f"curl -fs -o album.zip '{link}&zip'")
     with zipfile.ZipFile(io.BytesIO((album.parent / "album.zip").read_bytes())) as archive:

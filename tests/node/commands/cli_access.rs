@@ -142,9 +142,12 @@ fn shared_links_are_printed_downloaded_and_revoked() {
 }
 
 #[test]
-fn share_prefers_the_advertised_address_to_loopback() {
-    let node = Node::locked_with(&["--advertise", "http://192.0.2.1:7701"]);
-    node.write("/app/a.txt", b"a");
-    let shared = run(at(&node), &["share", "app/a.txt"]).expect(0);
-    assert!(shared.text().starts_with("http://192.0.2.1:7701/app/a.txt?share=") && !shared.said.contains("loopback"), "{shared:?}");
+fn share_prefers_https_to_the_advertised_address_and_that_to_loopback() {
+    let https = ["--tls-name", "cdn.example.org", "--acme-directory", "https://127.0.0.1:1/dir"];
+    for (flags, origin) in [(&[][..], "http://192.0.2.1:7701"), (&https, "https://cdn.example.org")] {
+        let node = Node::locked_with(&[&["--advertise", "http://192.0.2.1:7701"], flags].concat());
+        node.write("/app/a.txt", b"a");
+        let shared = run(at(&node), &["share", "app/a.txt"]).expect(0);
+        assert!(shared.text().starts_with(&format!("{origin}/app/a.txt?share=")) && !shared.said.contains("loopback"), "{shared:?}");
+    }
 }
