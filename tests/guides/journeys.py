@@ -25,11 +25,10 @@ class Guide:
         self.position = 0
         self.internet = internet
 
-    def next(self, wait=False, **options):
-        """Runs the next block. With `wait`, repeats it until it succeeds, where the guide tells the reader to wait."""
-        block = self.position
+    def next(self, **options):
+        """Runs the next block."""
         self.position += 1
-        return eventually(lambda: self.run(block, **options), 180 if wait else 0)
+        return self.run(self.position - 1, **options)
 
     def run(self, block, on=None, stdin="", **placeholders):
         # The only setting that the test adds: Pebble takes the place of Let's Encrypt.
@@ -94,7 +93,7 @@ def photos(guide, internet):
     server = internet.add("server", 1)
     computer = internet.add("computer", 10)
     internet.point("photos.example.org", 1)
-    computer.sh("apt install -y ./*.deb; mkdir holiday")
+    computer.sh("mkdir holiday")
     album = computer.root / "home/guide/holiday"
     for number in range(200):
         Image.new("RGB", (1600, 1200), (number, 120, 255 - number)).save(album / f"IMG_{number:04}.jpg")
@@ -105,6 +104,7 @@ def photos(guide, internet):
     expect(server, "gossip-cdn doctor", "^fine +ready")
     share_album("photos.example.org", "203.0.113.1", root_key, album)
     expect(server, "gossip-cdn share photos/holiday/", "^https://photos.example.org/")
+    guide.next()
     link = find(r"^https://\S+share\S+", guide.next(stdin=root_key + "\n"))
     computer.sh(f"curl -fs -o album.zip '{link}&zip'")
     with zipfile.ZipFile(io.BytesIO((album.parent / "album.zip").read_bytes())) as archive:
@@ -185,7 +185,7 @@ def site(guide, internet):
         eventually(lambda: computer.sh(curl), 180)
     guide.next()
     guide.next(stdin=key(output) + "\n")
-    find("HTTP/2 200", guide.next(wait=True))
+    find("HTTP/2 200", guide.next())
     script = each_node_serves("/a/deep/link", r"/assets/[^\"]+\.js")
     for header in ["content-encoding: br", "immutable"]:
         each_node_serves(script, header, "-o /dev/null -D - -H Accept-Encoding:br")
@@ -226,7 +226,7 @@ def cdn(guide, internet):
     internet.point("www.example.org", 1, 2, 3)
     internet.point("cdn.example.org", 1, 2, 3)
     guide.next()
-    guide.next(wait=True)
+    guide.next()
     style.write_text("changed")
     each_node_serves("old")
     find("3 of 3 nodes", guide.next())
@@ -280,6 +280,8 @@ def operate(guide, internet):
     guide.next()
     query = "curl -s 127.0.0.1:9090/api/v1/"
     expect(node3, query + "query -d 'query=sum(up)'", r',"3"\]', 120)
+    alerts = find(r'href="([^"]*)">Alerts<', node3.sh("curl -fsL 127.0.0.1:9090"))
+    expect(node3, f"curl -f 127.0.0.1:9090{alerts}", "GossipCdnNodeDown")
     guide.next()
     find("/mnt/backups/cdn holds node1", guide.next())
     nightly_backup_runs(node1)

@@ -125,7 +125,7 @@ class Machine:
             mount -t overlay root -o lowerdir=/,upperdir=upper,workdir=work root
             cd root
             rm -rf etc/systemd/system/* etc/resolv.conf etc/hosts etc/gossip-cdn var/lib/gossip-cdn usr/sbin/policy-rc.d
-            rm -rf var/lib/man-db/auto-update var/lib/apt/lists/*
+            rm -rf var/lib/man-db/auto-update var/lib/apt/lists/* etc/apt/sources.list etc/apt/sources.list.d/*
             mkdir -p home/guide mnt/backups
             openssl rand -hex 16 > etc/machine-id
             echo {name} > etc/hostname
