@@ -276,6 +276,9 @@ def operate(guide, internet):
     guide.next()
     for node in (node1, node2, node3):
         is_safe(node)
+    me = key(guide.next())
+    for name in ["node1", "node2"]:
+        eventually(lambda: node3.sh(f"curl -fsS -u {me} https://{name}.example.org/-/health"))
 
     guide.next()
     query = "curl -s 127.0.0.1:9090/api/v1/"
