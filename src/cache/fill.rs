@@ -125,6 +125,11 @@ impl Fill {
         Follower { fill: Arc::clone(self), progress: self.progress.subscribe() }
     }
 
+    /// The position after the last byte that it brings.
+    pub(crate) fn end(&self) -> u64 {
+        self.range.end
+    }
+
     /// The position of its first byte in memory; `None` if it has failed.
     pub(crate) fn first_in_memory(&self) -> Option<u64> {
         let progress = self.progress.borrow();
@@ -133,6 +138,11 @@ impl Fill {
 }
 
 impl Follower {
+    /// Whether the response has begun.
+    pub(crate) fn is_open(&self) -> bool {
+        self.progress.borrow().is_open
+    }
+
     /// Waits until the response has begun.
     pub(crate) async fn opened(&mut self) -> Result<(), CacheError> {
         let progress = self.progress.wait_for(|progress| progress.is_open || progress.end.is_some()).await;

@@ -2,17 +2,19 @@
 //!
 //! 1. Missing slices are fetched with `If-Range`, and are used only if they have the same validator and length, and may
 //!    be stored. So no response mixes two versions, or has bytes that were meant for another client.
-//! 2. If the version has changed, the entry is dropped. The first missing slices are asked for before a response
-//!    begins, so only the responses that are under way break off.
+//! 2. If the version has changed, the entry is dropped, and a response that has begun breaks off. To make that rare,
+//!    the first slice that is neither stored nor arriving is requested before a response begins.
 
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use tokio::time::timeout;
 
 use crate::entries::{Entry, Slices};
 use crate::fill::{Feeder, Follower, Next};
@@ -26,6 +28,8 @@ use crate::upstream::{Chunks, Response};
 
 /// How often a reader fetches the same bytes before it gives up.
 const MAX_FETCHES: usize = 3;
+/// How long a response waits for a probe (a guess). An origin that serves one request at a time cannot answer it yet.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Reader {
     pub(crate) request: Rc<Request>,
@@ -54,7 +58,30 @@ impl Reader {
             return Ok(false);
         }
         let Some(gap) = self.request.cache().entries.first_gap(self.slices.id, &self.range) else { return Ok(false) };
-        self.follow(gap)?.opened().await.map(|()| true)
+        let mut follower = self.follow(gap)?;
+        if !follower.is_open() {
+            follower.opened().await?;
+        } else if timeout(PROBE_TIMEOUT, self.probe(follower.fill.end())).await == Ok(Err(CacheError::Changed)) {
+            // Other errors may be over when the slice is needed: the origin may only have refused a second connection.
+            return Err(CacheError::Changed);
+        }
+        self.follower = Some(follower);
+        Ok(true)
+    }
+
+    /// Requests the first slice after `position` that is neither stored nor arriving, and waits for its response to
+    /// begin. Unlike the fills that began earlier, this shows whether the version is still available.
+    async fn probe(&self, mut position: u64) -> Result<(), CacheError> {
+        let entries = &self.request.cache().entries;
+        let gap_after = |position: u64| entries.first_gap(self.slices.id, &(position.checked_next_multiple_of(SLICE)?..self.range.end));
+        while let Some(gap) = gap_after(position) {
+            let mut follower = self.follow(gap.start..gap.start + SLICE)?;
+            if !follower.is_open() {
+                return follower.opened().await;
+            }
+            position = follower.fill.end();
+        }
+        Ok(())
     }
 
     pub(crate) fn into_stream(self) -> Chunks {
@@ -87,12 +114,13 @@ impl Reader {
             }
             fetches.next().ok_or(CacheError::Truncated)?;
             let here = position - position % SLICE;
-            self.follow(entries.first_gap(self.slices.id, &self.range).filter(|gap| gap.start == here).unwrap_or(here..here + SLICE))?;
+            let gap = entries.first_gap(self.slices.id, &self.range).filter(|gap| gap.start == here);
+            self.follower = Some(self.follow(gap.unwrap_or(here..here + SLICE))?);
         }
     }
 
     /// Follows a fill for a run of slices, which it begins if there is none.
-    fn follow(&mut self, gap: Range<u64>) -> Result<&mut Follower, CacheError> {
+    fn follow(&self, gap: Range<u64>) -> Result<Follower, CacheError> {
         let length = self.slices.length.filter(|_| self.slices.validator.is_some()).ok_or(CacheError::Truncated)?;
         let (range, except) = (gap.start..gap.end.min(length), self.follower.as_ref().map(|follower| &follower.fill));
         let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), except);
@@ -107,7 +135,7 @@ impl Reader {
                 .fill(feeder),
             ));
         }
-        Ok(self.follower.insert(follower))
+        Ok(follower)
     }
 }
 

@@ -2,9 +2,11 @@
 
 use gossip_cdn_cluster::{Node, noise};
 
-use super::origin::{FRESH, MIB, Origin, Step, get, get_with, how, try_ask};
+use super::origin::{FRESH, MIB, NAME, Origin, Seen, Step, Wire, get, get_with, how, try_ask};
 
 const SIZE: usize = 6 * MIB + 5;
+/// The range with which a node probes the version while the first two slices are arriving.
+const PROBE: &str = "bytes=2097152-3145727";
 
 fn range(node: &Node, path: &str, start: usize, length: usize) -> Vec<u8> {
     let answer = get_with(node, path, &[("range", &format!("bytes={start}-{}", start + length - 1))]);
@@ -46,6 +48,80 @@ fn a_file_that_is_replaced_between_two_slices_is_never_mixed() {
     assert!(nodes.iter().all(|node| get(node, "/running").body == noise(SIZE, 2)));
 }
 
+/// An origin that holds back half of each of the first two slices until it gets another request. `answer` handles the
+/// other requests, and is given the file's entity tag and bytes.
+fn with_slow_slices(version: Step, answer: impl Fn(&Seen, &mut Wire, &str, &[u8]) + Send + Sync + 'static) -> Origin {
+    let (others, files) = (Step::default(), [noise(SIZE, 0), noise(SIZE, 1)]);
+    Origin::start(move |seen, wire| {
+        let (tag, file) = (format!("\"{}\"", version.get()), &files[version.get()]);
+        let slice = |start| format!("{start}-{}", start + MIB - 1);
+        let Some(start) = [0, MIB].into_iter().find(|start| seen.header("range") == format!("bytes={}", slice(*start))) else {
+            others.raise();
+            return answer(seen, wire, &tag, file);
+        };
+        wire.head(206, &format!("{FRESH}|etag: {tag}|content-length: {MIB}|content-range: bytes {}/{SIZE}", slice(start)));
+        wire.send(&file[start..start + MIB / 2]);
+        others.wait_for(1);
+        wire.send(&file[start + MIB / 2..start + MIB]);
+    })
+}
+
+fn serve(seen: &Seen, wire: &mut Wire, tag: &str, file: &[u8]) {
+    wire.file(seen, FRESH, tag, file);
+}
+
+fn begin_slow_slices(node: &Node) {
+    range(node, "/a", 0, 10);
+    range(node, "/a", MIB, 10);
+}
+
+#[test]
+fn a_download_gets_the_new_version_while_slices_of_the_old_one_are_still_arriving() {
+    let (version, shown) = Step::pair();
+    let origin = with_slow_slices(shown, serve);
+    let nodes = origin.network();
+    nodes.iter().for_each(begin_slow_slices);
+    version.raise();
+    assert!(nodes.iter().all(|node| get(node, "/a").body == noise(SIZE, 1)));
+}
+
+#[test]
+fn a_download_shares_the_slices_that_are_still_arriving_and_fetches_the_rest_once() {
+    let origin = with_slow_slices(Step::default(), serve);
+    let node = origin.node();
+    begin_slow_slices(&node);
+    assert!(get(&node, "/a").body == noise(SIZE, 0));
+    let asked: Vec<_> = origin.seen().iter().map(|seen| seen.header("range")).collect();
+    assert_eq!(asked, ["bytes=0-1048575", "bytes=1048576-2097151", PROBE, "bytes=3145728-6291460"]);
+}
+
+#[test]
+fn a_download_succeeds_if_the_origin_refuses_its_probe() {
+    for status in [429, 503] {
+        let origin = with_slow_slices(Step::default(), move |seen, wire, tag, file| match seen.header("range").as_str() {
+            PROBE => wire.respond(status, "", ""),
+            _ => serve(seen, wire, tag, file),
+        });
+        let node = origin.node();
+        begin_slow_slices(&node);
+        assert!(get(&node, "/a").body == noise(SIZE, 0), "{status}");
+    }
+}
+
+#[test]
+fn a_download_begins_even_if_the_origin_does_not_answer_its_probe() {
+    let (step, reached) = Step::pair();
+    let origin = with_slow_slices(Step::default(), move |seen, wire, tag, file| {
+        reached.wait_for(1);
+        serve(seen, wire, tag, file);
+    });
+    let node = origin.node();
+    begin_slow_slices(&node);
+    let mut response = ureq::get(node.url("/a")).header("host", NAME).call().unwrap();
+    step.raise();
+    assert!(response.body_mut().read_to_vec().unwrap() == noise(SIZE, 0));
+}
+
 #[test]
 fn a_download_that_the_origin_cuts_is_resumed() {
     let origin = Origin::start(|seen, wire| {
@@ -83,7 +159,8 @@ fn a_missing_slice_is_never_filled_with_what_one_client_gets() {
     });
     let (nodes, file) = (origin.network(), noise(SIZE, 1));
     for (node, path) in nodes.iter().flat_map(|node| ["/public", "/usual"].map(|path| (node, path))) {
-        range(node, path, 0, 10);
+        // A client gets the last bytes of a slice only when the slice is stored.
+        range(node, path, MIB - 10, 10);
         for cookie in ["ada", "banned"] {
             assert!(get_with(node, path, &[("range", "bytes=-10"), ("cookie", cookie)]).status < 500);
         }
