@@ -89,15 +89,23 @@ impl Fills {
     }
 
     /// Follows a fill that is about to bring the first bytes of `range`, other than `except`. If there is none, begins
-    /// one, which the caller has to feed.
-    pub(crate) fn join(self: &Arc<Self>, body: Id, range: Range<u64>, except: Option<&Arc<Fill>>) -> (Follower, Option<Feeder>) {
+    /// one, which the caller has to feed. A fill that has passed these bytes counts only if `is_stored` finds them.
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        body: Id,
+        range: Range<u64>,
+        except: Option<&Arc<Fill>>,
+        is_stored: impl Fn() -> bool,
+    ) -> (Follower, Option<Feeder>) {
         let is_near = |fill: &Arc<Fill>| {
             let progress = fill.progress.borrow();
             fill.range.contains(&range.start) && range.start < progress.available + 2 * SLICE && progress.end.is_none()
         };
+        // The disk is asked last, because a fill stores a slice before it drops it from memory.
+        let has_bytes = |fill: &Arc<Fill>| fill.first_in_memory().is_some_and(|first| first <= range.start) || is_stored();
         let mut running = self.running.lock();
         let others = running.get(&body).into_iter().flatten().filter_map(Weak::upgrade);
-        match others.filter(|fill| except.is_none_or(|except| !Arc::ptr_eq(except, fill))).find(is_near) {
+        match others.filter(|fill| except.is_none_or(|except| !Arc::ptr_eq(except, fill))).filter(is_near).find(has_bytes) {
             Some(fill) => (fill.follow(), None),
             None => {
                 let feeder = self.register(&mut running, body, range);
@@ -277,5 +285,20 @@ impl Drop for Feeder {
         if running.get(&self.body).is_some_and(Vec::is_empty) {
             running.remove(&self.body);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fill_that_has_passed_a_slice_is_joined_only_while_the_slice_is_stored() {
+        let fills = Fills::new();
+        let mut ahead = fills.begin(Id(1), 0..9 * SLICE);
+        ahead.received = 3 * SLICE;
+        ahead.publish();
+        let is_joined = |slice: u64, is_stored| fills.join(Id(1), slice * SLICE..9 * SLICE, None, || is_stored).1.is_none();
+        assert_eq!([is_joined(2, false), is_joined(2, true), is_joined(3, false)], [false, true, true]);
     }
 }

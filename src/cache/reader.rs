@@ -123,7 +123,8 @@ impl Reader {
     fn follow(&self, gap: Range<u64>) -> Result<Follower, CacheError> {
         let length = self.slices.length.filter(|_| self.slices.validator.is_some()).ok_or(CacheError::Truncated)?;
         let (range, except) = (gap.start..gap.end.min(length), self.follower.as_ref().map(|follower| &follower.fill));
-        let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), except);
+        let is_stored = || self.request.cache().entries.first_gap(self.slices.id, &(gap.start..gap.start + 1)).is_none();
+        let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), except, is_stored);
         if let Some(feeder) = feeder {
             actix_rt::spawn(Box::pin(
                 Gap {
