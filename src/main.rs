@@ -172,7 +172,7 @@ fn demo(config: DemoConfig) -> i32 {
         if let Some(node) = demo.nodes.first() {
             text.push_str(&format!(
                 "\nEvery node is an S3 endpoint too. Try:\n  export AWS_ENDPOINT_URL=http://{} AWS_ACCESS_KEY_ID={DEMO_KEY} \
-                 AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  aws s3 cp README.md s3://demo/\n",
+                 AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  aws --endpoint-url $AWS_ENDPOINT_URL s3 cp README.md s3://demo/\n",
                 node.address
             ));
         }

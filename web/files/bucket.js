@@ -37,7 +37,8 @@ export function connectLines(bucket, key) {
   return commands([
     [texts.endpoint, origin],
     [texts.variables, `export AWS_ENDPOINT_URL=${origin} AWS_REGION=us-east-1 AWS_ACCESS_KEY_ID=${id} AWS_SECRET_ACCESS_KEY=${secret}`],
-    ['AWS CLI', `aws s3 ls s3://${bucket}`],
+    // The AWS CLI of Debian 12 (2.9.19) ignores AWS_ENDPOINT_URL, and would call Amazon.
+    ['AWS CLI', `aws --endpoint-url ${origin} s3 ls s3://${bucket}`],
     ['rclone', `rclone config create gossip s3 provider=Other endpoint=${origin} access_key_id=${id} secret_access_key=${secret}`],
     !key && ['curl', `curl ${credentials}-T FILE ${origin}/-/buckets/${bucket}/`],
   ]);

@@ -55,6 +55,7 @@ impl Demo {
         let mut more = String::new();
         self.output.read_to_string(&mut more).unwrap();
         assert!(more.contains(&format!("AWS_ENDPOINT_URL={} ", self.url(0))), "{more}");
+        assert!(more.contains("aws --endpoint-url $AWS_ENDPOINT_URL s3"), "{more}");
         assert_eq!(more.lines().count(), 4, "nothing but the links and the hint for S3 is on standard output");
     }
 }

@@ -227,6 +227,8 @@ fn a_key_for_one_bucket_is_issued_and_revoked() {
     browser.press("New key");
     browser.answer("shop");
     browser.says("dialog", "shown only once");
+    // Debian 12's AWS CLI 2.9.19 takes the endpoint only from this option, and calls Amazon without it.
+    browser.says("dialog", &format!("aws --endpoint-url {} s3 ls", node.server.url));
     let [id, secret] = [1, 2].map(|line| browser.text(&format!("dialog li:nth-child({line}) code")));
     let status = |path: &str| send("GET", &node.url(path), &[("authorization", &format!("Bearer {id}:{secret}"))], None).status;
     assert_eq!(["/app/a.txt", "/other/b.txt"].map(status), [200, 403]);
