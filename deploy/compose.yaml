@@ -13,7 +13,8 @@ x-node: &node
   image: gossip-cdn
   # The image is in no registry, so an image of this name in a registry would be somebody else's.
   pull_policy: never
-  restart: unless-stopped
+  # After a reboot, podman-restart.service starts only containers with this policy (Podman 4.3).
+  restart: always
   # A node needs time to finish its requests and to close its store.
   stop_grace_period: 60s
 

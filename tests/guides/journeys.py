@@ -153,6 +153,9 @@ def minio(guide, internet):
     compare = "RCLONE_CONFIG_NEW_ENDPOINT=http://10.0.0.3:7701 rclone check --download old/media new:media"
     eventually(lambda: nodes[0].sh(compare))
     nodes[0].sh("aws --endpoint-url http://10.0.0.2:7701 s3 cp hello.txt s3://shop/again.txt")
+    # This is what starts Podman's containers after a reboot.
+    nodes[0].sh("systemctl enable --now podman-restart")
+    ready(nodes[0])
 
 
 def site(guide, internet):
