@@ -6,7 +6,8 @@
 //! 2. The certificate and the account key are stored in the data folder, so a restart does not contact the authority.
 //! 3. A certificate is renewed after two thirds of its lifetime. The old certificate stays in use until the new one has
 //!    been issued.
-//! 4. Each failure logs one line. The pause between attempts grows from `FIRST_PAUSE` to `LONGEST_PAUSE`.
+//! 4. Each failure logs one line. The pause between attempts grows from `FIRST_PAUSE` to `LONGEST_PAUSE`. During
+//!    a pause, the node still takes a certificate that another node has obtained.
 
 mod calls;
 mod certificates;
@@ -31,7 +32,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::certificates::Certificates;
 use self::issued::Issued;
-use self::sharing::Question;
+use self::sharing::{Answer, Question};
 
 /// The directory of Let's Encrypt.
 pub const DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -44,6 +45,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(15);
 const LONGEST_PAUSE: Duration = Duration::from_hours(1);
 /// How often a node looks for new names, and at first how often it asks the node that orders a certificate.
 const LOOK: Duration = Duration::from_millis(500);
+/// The longest interval at which a node that waits for a certificate asks the other nodes.
+const LONGEST_LOOK: Duration = Duration::from_secs(5);
 /// How long a node waits before it first asks about a name, so that it has met the others and they know the name.
 const MEETING: Duration = Duration::from_secs(3);
 /// After this time, a node stops waiting for a home that does not manage to get the certificate.
@@ -115,6 +118,7 @@ impl Renewer {
         }
         loop {
             while !self.until_due().is_zero() {
+                pause = FIRST_PAUSE;
                 sleep(self.until_due().min(LONGEST_PAUSE)).await;
             }
             if !self.wait_for_turn().await {
@@ -125,11 +129,10 @@ impl Renewer {
             let valid_until = self.certificates.issued(name).map(|issued| rfc3339(issued.until));
             if let Err(fault) = renewed {
                 tracing::error!(name, valid_until, "cannot get a certificate: {fault}; retrying in {} s", pause.as_secs());
-                sleep(pause).await;
+                self.certificates.change(name, |slot| slot.paused_until = Some(Instant::now() + pause));
                 pause = (pause * 4).min(LONGEST_PAUSE);
             } else {
                 tracing::info!(name, valid_until, "got a certificate");
-                pause = FIRST_PAUSE;
             }
         }
     }
@@ -145,10 +148,13 @@ impl Renewer {
                 self.install(issued).await;
                 return false;
             }
-            if !answers.iter().any(|(answer, ranks_first)| answer.is_ordering || *ranks_first && start.elapsed() < TAKEOVER) {
+            let goes_first = |(answer, ranks_first): &(Answer, bool)| {
+                answer.is_ordering || *ranks_first && !answer.is_paused && start.elapsed() < TAKEOVER
+            };
+            if !self.certificates.is_paused(&self.name) && !answers.iter().any(goes_first) {
                 return true;
             }
-            sleep(LOOK.max(start.elapsed() / 10)).await;
+            sleep((start.elapsed() / 10).clamp(LOOK, LONGEST_LOOK)).await;
         }
     }
 

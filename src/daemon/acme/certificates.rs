@@ -9,6 +9,7 @@ use gossip_cdn_protocol::WallTime;
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::server::ClientHello;
+use tokio::time::Instant;
 
 use super::issued::{self, Issued};
 use super::sharing::{Answer, Question};
@@ -29,6 +30,14 @@ pub(super) struct Slot {
     /// How to answer the authority's check.
     pub(super) proof: Option<Arc<ServerConfig>>,
     pub(super) is_ordering: bool,
+    /// After a failed order, the earliest time for the next one.
+    pub(super) paused_until: Option<Instant>,
+}
+
+impl Slot {
+    fn is_paused(&self) -> bool {
+        self.paused_until.is_some_and(|until| Instant::now() < until)
+    }
 }
 
 impl Certificates {
@@ -73,6 +82,11 @@ impl Certificates {
         self.issued(name).is_some_and(|issued| issued.until > now)
     }
 
+    /// Whether this node must not order a certificate for a name yet, because its last order has failed.
+    pub(super) fn is_paused(&self, name: &str) -> bool {
+        self.slots.read().get(name).is_some_and(Slot::is_paused)
+    }
+
     pub(super) fn issued(&self, name: &str) -> Option<Arc<Issued>> {
         self.slots.read().get(name)?.issued.clone()
     }
@@ -89,7 +103,11 @@ impl Certificates {
         let proof = challenge.as_ref().and_then(|digest| issued::proof(name, digest).ok());
         self.change(name, |slot| {
             slot.proof = proof.or(slot.proof.take());
-            Answer { is_ordering: slot.is_ordering, pem: slot.issued.as_ref().map(|issued| issued.pem.clone()) }
+            Answer {
+                is_ordering: slot.is_ordering,
+                is_paused: slot.is_paused(),
+                pem: slot.issued.as_ref().map(|issued| issued.pem.clone()),
+            }
         })
     }
 

@@ -1,8 +1,8 @@
 //! Lets the nodes of one owner share a certificate, so that one order serves them all.
 //!
 //! 1. A node whose certificate is missing or due first asks the others for a newer one.
-//! 2. If there is none, the *home* of the name orders it: the first by rendezvous hashing among the nodes that answer
-//!    and serve that name. The others wait.
+//! 2. If there is none, the *home* of the name orders it: the first by rendezvous hashing among the nodes that answer,
+//!    serve that name, and do not pause after a failure. The others wait.
 //! 3. The authority may connect to any of them, so the home gives all of them the challenge first.
 //! 4. Keys travel only between the nodes of one owner in a closed network, and never in a record.
 
@@ -41,6 +41,9 @@ pub(super) struct Question {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Answer {
     pub(super) is_ordering: bool,
+    /// Whether it pauses after a failed order.
+    #[serde(default)]
+    pub(super) is_paused: bool,
     /// Its key and its chain.
     pub(super) pem: Option<String>,
 }

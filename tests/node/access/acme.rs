@@ -62,10 +62,22 @@ impl Authority {
 
     /// Starts the node at that port, with an empty log.
     fn node(&self, port: u16) -> Server {
+        Server::start(&mut self.command(port))
+    }
+
+    fn command(&self, port: u16) -> Command {
         let mut command = node_command();
         command.args(["node", "--no-bootstrap", "--log", "info", "--listen", &format!("127.0.0.1:{port}")]);
         command.args(["--tls-name", NAME, "--acme-directory", &self.directory, "--data"]).arg(self.path("data"));
-        Server::start(command.env("SSL_CERT_FILE", self.path("own.pem")).stderr(File::create(self.path("log")).unwrap()))
+        command.env("SSL_CERT_FILE", self.path("own.pem")).stderr(File::create(self.path("log")).unwrap());
+        command
+    }
+
+    /// Starts a locked node that asks this authority.
+    fn member(&self, more: &[&str]) -> Node {
+        let flags = [&["--acme", "--acme-directory", &self.directory], more].concat().into_iter().map(str::to_owned).collect();
+        let trusted = ("SSL_CERT_FILE".to_owned(), self.path("own.pem").display().to_string());
+        Node::start_with(Start { flags, variables: [root_key_variables(ROOT), vec![trusted]].concat(), ..Start::default() })
     }
 
     fn has_logged(&self, text: &str) -> bool {
@@ -78,7 +90,7 @@ impl Authority {
     }
 
     fn shown_for(&self, node: &Server, name: &str) -> Option<String> {
-        let (to, url) = (format!("::{}", node.authority()), format!("https://{name}/status"));
+        let (to, url) = (format!("::{}", node.authority()), format!("https://{name}/healthz"));
         curl(&self.path("root.pem"), &["--fail", "--noproxy", "*", "--connect-to", &to, "-o", "/dev/null", "-w", "%{certs}", &url])
     }
 }
@@ -157,16 +169,12 @@ fn rotate(port: u16, nodes: &[Node]) {
 #[test]
 fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_down() {
     let (authority, names) = (Authority::start(30), ["a.example.test", "b.example.test"]);
-    let start = |more: &[&str]| {
-        let flags = [&["--acme", "--acme-directory", &authority.directory], more].concat().into_iter().map(str::to_owned).collect();
-        let trusted = ("SSL_CERT_FILE".to_owned(), authority.path("own.pem").display().to_string());
-        Node::start_with(Start { flags, variables: [root_key_variables(ROOT), vec![trusted]].concat(), ..Start::default() })
-    };
+    let start = |more: &[&str]| authority.member(more);
     let mut nodes = vec![start(&["--no-bootstrap"])];
     nodes.extend([(); 2].map(|()| start(&["--join", &nodes[0].invitation()])));
     eventually("all nodes vote", || nodes.iter().all(|node| node.voters().len() == 3));
     rotate(authority.checked, &nodes);
-    let folder = Folder::with(&[("status", "a page")]);
+    let folder = Folder::with(&[("healthz", "a page")]);
     admin(&nodes[0], &["publish", folder.path(), "site", "--domain", names[0], "--domain", names[1]]).expect(0);
     // Each order has a certificate of its own, so a second order would show.
     let mut seen = std::collections::BTreeSet::new();
@@ -179,8 +187,25 @@ fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_dow
         assert_eq!(seen.len(), count);
     };
     wait_for(&nodes, 2);
-    let answer = nodes[1].get_with("/status?a", &[("host", names[0])]);
-    assert_eq!((answer.status, answer.header("location")), (308, "https://a.example.test/status?a"));
+    let answer = nodes[1].get_with("/healthz?a", &[("host", names[0])]);
+    assert_eq!((answer.status, answer.header("location")), (308, "https://a.example.test/healthz?a"));
     nodes.remove(0);
     wait_for(&nodes, 4);
+}
+
+#[test]
+fn a_node_that_pauses_after_failed_orders_gets_the_certificates_of_a_newcomer() {
+    let authority = Authority::start(3600);
+    // With several names, the first node is most likely the home of one, and the newcomer of another.
+    let names = ["a", "b", "c", "d", "e"].map(|label| format!("{label}.example.test"));
+    let flags = Vec::from_iter(names.iter().flat_map(|name| ["--tls-name", name]));
+    let mut command = authority.command(0);
+    let first = Server::start(command.args(&flags).envs(root_key_variables(ROOT)));
+    // The second pause is longer than a test waits for anything.
+    for pause in ["retrying in 15 s", "retrying in 60 s"] {
+        eventually(pause, || names.iter().all(|name| authority.has_logged(&format!("{pause} name=\"{name}\""))));
+    }
+    let newcomer = [authority.member(&[&flags[..], &["--join", &first.url]].concat())];
+    rotate(authority.checked, &newcomer);
+    eventually("the first node has all certificates", || names.iter().all(|name| authority.shown_for(&first, name).is_some()));
 }
