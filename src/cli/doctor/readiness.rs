@@ -33,8 +33,8 @@ pub(super) async fn check(client: &Client) -> Finding {
         U::Draining => Finding::warning(CHECK, detail, "stop the node when `gossip-cdn member drain` says that it can be shut down"),
         U::Stopping => Finding::fault(CHECK, detail, "wait until the node has stopped, and start it again"),
         U::Restored => {
-            let remedy = "start the other voters. If half of them or more are lost or were restored too, run \
-                 `gossip-cdn data recover --yes` at one node";
+            let remedy = "wait a minute if the other voters are running, and start them otherwise. If half of them or more are lost or \
+                 were restored too, run `gossip-cdn data recover --yes` at one node";
             Finding::fault(CHECK, detail, remedy)
         }
         U::BehindFullDisk => Finding::fault(CHECK, detail, FREE_DISK),
