@@ -50,8 +50,8 @@ struct Circumstances {
 pub struct HealthReport {
     /// The files in each state.
     pub files: FileCounts,
-    /// Whether the network keeps only one copy of a file, because it has one node or is set to keep one.
-    pub is_unreplicated: bool,
+    /// The fewest copies among the files that have all of theirs. A small network keeps fewer than its setting says.
+    pub fewest_copies: Option<usize>,
     /// When the count began.
     pub began: WallTime,
     /// Whether the count is still under way, and has seen only some of the files.
@@ -146,10 +146,12 @@ impl DataHealth {
     async fn count(&self) -> Result<FinishedCount, Error> {
         let (circumstances, began, started) = (self.circumstances().await?, (self.checker.wall)(), Instant::now());
         let (mut files, mut pages) = (FileCounts::default(), pin!(self.checker.pages(None, Safety::Replicated)));
-        let mut is_unreplicated = false;
+        let mut fewest_copies = None;
         while let Some(page) = pages.try_next().await? {
             for file in page.files {
-                is_unreplicated |= file.safety == Safety::Replicated && file.copies == 1;
+                if file.safety == Safety::Replicated {
+                    fewest_copies = Some(file.copies.min(fewest_copies.unwrap_or(file.copies)));
+                }
                 *match file.safety {
                     Safety::Replicated => &mut files.replicated,
                     Safety::Copying => &mut files.copying,
@@ -158,9 +160,9 @@ impl DataHealth {
                     Safety::Lost => &mut files.lost,
                 } += 1;
             }
-            self.progress.lock().partial = Some(HealthReport { files, is_unreplicated, began, is_partial: true });
+            self.progress.lock().partial = Some(HealthReport { files, fewest_copies, began, is_partial: true });
         }
-        let report = HealthReport { files, is_unreplicated, began, is_partial: false };
+        let report = HealthReport { files, fewest_copies, began, is_partial: false };
         Ok(FinishedCount { report, circumstances, expires: Instant::now() + started.elapsed() * REST })
     }
 
@@ -187,7 +189,7 @@ mod tests {
     fn report(replicated: u64, lost: u64, is_partial: bool) -> HealthReport {
         HealthReport {
             files: FileCounts { replicated, lost, ..FileCounts::default() },
-            is_unreplicated: false,
+            fewest_copies: None,
             began: WallTime(0),
             is_partial,
         }

@@ -65,13 +65,17 @@ pub(crate) async fn health(_may: MayRead, query: Query<HealthQuery>, service: Da
 }
 
 fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> String {
-    let Some(HealthReport { files, is_unreplicated, began, is_partial }) = report else {
+    let Some(HealthReport { files, fewest_copies, began, is_partial }) = report else {
         return match is_counting {
             true => "The copies of the files have not been counted yet.".to_owned(),
             false => "This node is not ready, so it cannot tell whether the files have their copies.".to_owned(),
         };
     };
-    let caveat = if is_unreplicated { " But this network keeps only one copy of a file, so a lost disk loses data." } else { "" };
+    let caveat = match fewest_copies {
+        Some(1) => " But this network keeps only one copy of a file, so a lost disk loses data.",
+        Some(2) => " This network keeps only two copies of a file.",
+        _ => "",
+    };
     let (files, time) = (files.summary() + caveat, rfc3339(began));
     if is_partial {
         format!("{files} That covers only the files that have been counted so far.")

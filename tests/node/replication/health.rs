@@ -119,6 +119,7 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
     let is_public = |node: &Node| node.get("/blobs").json()["blobs"][0]["public"] == true;
     assert!(is_public(&network.nodes[1]));
     eventually("the old versions have their copies", || files(&network.nodes[0])["replicated"] == 2);
+    eventually("the summary has their number", || network.nodes[0].get("/-/health?fresh").text().contains("keeps only two copies"));
     assert!(run(at(&network.nodes[0]), &["salvage", GUID, "--yes"]).expect(4).said.contains("not known to be lost"));
 
     run(at(&network.nodes[1]), &["bucket", "consistency", "app", "eventual"]).expect(0);
