@@ -138,7 +138,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
         findings.extend(inspect_network(client, status, &placement).await.unwrap_or_else(unreadable));
     }
     findings.extend(bootstraps(status));
-    findings.extend([exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
+    findings.extend([exposed, plain_keys, certificate].into_iter().filter_map(|check| check(status.ok()?)));
     findings
 }
 
@@ -205,6 +205,13 @@ fn exposed(status: &Value) -> Option<Finding> {
     let detail = "the node is open and accepts connections from other machines, so anyone who can reach it can read, write and delete";
     let remedy = "listen on 127.0.0.1 only, or start a locked node with a new data folder: see docs/access.md";
     (status["exposed"] == true).then(|| Finding::warning("access", detail, remedy))
+}
+
+/// Warns if clients cannot use HTTPS under one of the node's names.
+fn certificate(status: &Value) -> Option<Finding> {
+    let detail = "a certificate is missing or has expired, so HTTPS fails under its name";
+    let remedy = "wait a minute if the name is new; otherwise the node's log says why. If you use --tls-cert, renew that file";
+    (status["lacks_certificate"] == true).then(|| Finding::warning("https", detail, remedy))
 }
 
 /// Warns if secrets have crossed a network unencrypted.

@@ -45,6 +45,8 @@ pub struct StatusResponse {
     pub may_write: bool,
     /// The number of requests whose access key was sent over a network without encryption.
     pub plain_keys: u64,
+    /// Whether a TLS certificate that the node should have for its clients is missing or has expired.
+    pub lacks_certificate: bool,
     /// The number of signature checks that this node has performed for shared links.
     pub signatures_verified: u64,
     /// Seconds since the node started.

@@ -163,6 +163,7 @@ pub(crate) async fn status(
         incarnation: told.incarnation,
         may_write: may_write.is_some(),
         plain_keys: service.auth.plain_keys.get(),
+        lacks_certificate: (state.certificate_expiry)().is_some_and(|expiry| expiry <= (service.wall)()),
         signatures_verified: service.auth.signatures_verified.get(),
         uptime: state.started.elapsed().as_secs(),
         records: told.root.count,

@@ -101,6 +101,11 @@ fn expiry(node: &Server) -> u64 {
     metrics.lines().find_map(|line| line.strip_prefix("gossip_cdn_certificate_expiry_timestamp_seconds ")).unwrap().parse().unwrap()
 }
 
+fn doctor_misses_a_certificate(node: &Server) -> bool {
+    let report = node_command().args(["doctor", "--node", &node.url]).output().unwrap().stdout;
+    String::from_utf8(report).unwrap().contains("a certificate is missing")
+}
+
 impl Drop for Authority {
     #[expect(clippy::print_stderr, reason = "a test that fails shows the log of the authority")]
     fn drop(&mut self) {
@@ -116,6 +121,7 @@ fn a_node_gets_a_certificate_replaces_a_damaged_one_and_restarts_without_the_aut
         let node = authority.node(authority.checked);
         eventually("it has a certificate", || authority.has_logged("got a certificate"));
         assert_eq!((expiry(&node) - std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()).div_ceil(24 * 3600), 90);
+        assert!(!doctor_misses_a_certificate(&node));
         authority.shown(&node).unwrap()
     };
     let first = certified();
@@ -148,6 +154,7 @@ fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
         eventually(remedy, || authority.has_logged(remedy));
         assert_eq!((authority.shown(&node), send("GET", &format!("{}/status", node.url), &[], None).status), (None, 200));
         assert_eq!(expiry(&node), 0);
+        assert!(doctor_misses_a_certificate(&node));
         authority.stop();
     }
 }
