@@ -159,28 +159,32 @@ fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
     }
 }
 
-/// Passes the connections at a port to the nodes in turn, as DNS would, and skips those that are down.
-fn rotate(port: u16, nodes: &[Node]) {
-    let (listener, nodes): (_, Vec<_>) =
-        (TcpListener::bind(("127.0.0.1", port)).unwrap(), nodes.iter().map(|node| node.server.authority().to_owned()).collect());
+/// Passes the connections at a port to the nodes in turn, as DNS would, and skips those that are down. It closes all
+/// connections until the returned function has been given the nodes.
+fn rotate(port: u16) -> impl FnOnce(&[Node]) {
+    let (listener, (sender, added)) = (TcpListener::bind(("127.0.0.1", port)).unwrap(), std::sync::mpsc::channel::<String>());
     std::thread::spawn(move || {
-        let servers = nodes.iter().cycle().take(10_000).filter_map(|node| TcpStream::connect(node).ok());
-        for (client, server) in listener.incoming().map_while(Result::ok).zip(servers) {
+        let mut nodes = Vec::new();
+        for (turn, client) in listener.incoming().map_while(Result::ok).enumerate() {
+            nodes.extend(added.try_iter());
+            let mut in_turn = nodes.iter().cycle().skip(turn).take(nodes.len());
+            let Some(server) = in_turn.find_map(|node| TcpStream::connect(node).ok()) else { continue };
             for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
                 std::thread::spawn(move || (std::io::copy(&mut from, &mut to).ok(), to.shutdown(Shutdown::Both).ok()));
             }
         }
     });
+    move |nodes| nodes.iter().for_each(|node| sender.send(node.server.authority().to_owned()).unwrap())
 }
 
 #[test]
 fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_down() {
     let (authority, names) = (Authority::start(30), ["a.example.test", "b.example.test"]);
-    let start = |more: &[&str]| authority.member(more);
-    let mut nodes = vec![start(&["--no-bootstrap"])];
-    nodes.extend([(); 2].map(|()| start(&["--join", &nodes[0].invitation()])));
+    let point_at = rotate(authority.checked);
+    let mut nodes = vec![authority.member(&["--no-bootstrap"])];
+    nodes.extend([(); 2].map(|()| authority.member(&["--join", &nodes[0].invitation()])));
     eventually("all nodes vote", || nodes.iter().all(|node| node.voters().len() == 3));
-    rotate(authority.checked, &nodes);
+    point_at(&nodes);
     let folder = Folder::with(&[("healthz", "a page")]);
     admin(&nodes[0], &["publish", folder.path(), "site", "--domain", names[0], "--domain", names[1]]).expect(0);
     // Each order has a certificate of its own, so a second order would show.
@@ -203,6 +207,7 @@ fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_dow
 #[test]
 fn a_node_that_pauses_after_failed_orders_gets_the_certificates_of_a_newcomer() {
     let authority = Authority::start(3600);
+    let point_at = rotate(authority.checked);
     // With several names, the first node is most likely the home of one, and the newcomer of another.
     let names = ["a", "b", "c", "d", "e"].map(|label| format!("{label}.example.test"));
     let flags = Vec::from_iter(names.iter().flat_map(|name| ["--tls-name", name]));
@@ -213,6 +218,6 @@ fn a_node_that_pauses_after_failed_orders_gets_the_certificates_of_a_newcomer() 
         eventually(pause, || names.iter().all(|name| authority.has_logged(&format!("{pause} name=\"{name}\""))));
     }
     let newcomer = [authority.member(&[&flags[..], &["--join", &first.url]].concat())];
-    rotate(authority.checked, &newcomer);
+    point_at(&newcomer);
     eventually("the first node has all certificates", || names.iter().all(|name| authority.shown_for(&first, name).is_some()));
 }
