@@ -16,7 +16,8 @@ from rows import run
 from servers import ADMIN, KEY, Connection, OneNode, wait_until
 
 # Resolves to the milliseconds from the start of the navigation until the frame with the first file has been drawn.
-FIRST_SCREEN = """window.firstScreen = new Promise(resolve => {
+FIRST_SCREEN = """window.firstScreen ??= new Promise((resolve, reject) => {
+    setTimeout(reject, 60000, 'the first file was not shown');
     const look = () => document.querySelector('tbody')?.textContent.includes('000000.txt')
         ? setTimeout(() => resolve(performance.now())) : requestAnimationFrame(look);
     look();
@@ -95,27 +96,33 @@ def album():
 
 
 def folder():
-    """A folder of 100,000 keys: seconds until its first screen, in 15 browsers that have just started (goal: 0.5)"""
+    """A folder of 100,000 keys: seconds until its first screen, in 15 loads of each kind (goal: 0.5)"""
     def write(first):
         connection = Connection(node.ports[0])
         for number in range(first, 100_000, 32):
             assert connection.ask("PUT", f"/files/{number:06}.txt", ADMIN, b"x").status < 300
+
+    def first_screen(page):
+        page.goto("about:blank")
+        page.add_init_script(FIRST_SCREEN)
+        page.goto(f"{node.url}/#/buckets/files/")
+        return page.evaluate("firstScreen") / 1000
 
     with Console() as node:
         with ThreadPoolExecutor(32) as pool:
             list(pool.map(write, range(32)))
         with chromium() as browser:
             signed_in = open_bucket(browser, node.url).context.storage_state()
-        times = {"empty cache": [], "warm cache": []}
+        times = {"while the browser starts": [], "empty cache": [], "warm cache": []}
         for _ in range(15):
             with chromium() as browser:
+                times["while the browser starts"].append(first_screen(browser.new_page(storage_state=signed_in)))
+            with chromium() as browser:
                 page = browser.new_page(storage_state=signed_in)
-                page.add_init_script(FIRST_SCREEN)
-                for seconds in times.values():
-                    page.goto("about:blank")
-                    page.goto(f"{node.url}/#/buckets/files/")
-                    page.locator("tbody").get_by_text("000000.txt").first.wait_for()
-                    seconds.append(page.evaluate("firstScreen") / 1000)
+                # Chromium's own start keeps two cores busy for about a second, even with a blank page.
+                time.sleep(2)
+                times["empty cache"].append(first_screen(page))
+                times["warm cache"].append(first_screen(page))
         for name, seconds in times.items():
             print(f"  {name}: median {median(seconds):.2f}, from {min(seconds):.2f} to {max(seconds):.2f}")
 
