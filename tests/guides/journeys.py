@@ -118,10 +118,10 @@ def photos(guide, internet):
 def minio(guide, internet):
     nodes = [internet.add(name, host) for host, name in enumerate(NODES, 1)]
     for node in nodes:
-        # Podman stands in for Docker. Inside a container, it cannot manage cgroups.
+        # Podman stands in for Docker. Inside a container, it cannot manage cgroups or create keyrings.
         node.sh(f"""ln -sf /usr/bin/podman /usr/local/bin/docker
-            printf '[containers]\\ncgroups="disabled"\\ndefault_ulimits=[]\\n[engine]\\ncgroup_manager="cgroupfs"\\n' \
-                > /etc/containers/containers.conf
+            printf '%s\\n' '[containers]' 'cgroups="disabled"' 'keyring=false' 'default_ulimits=[]' \
+                '[engine]' 'cgroup_manager="cgroupfs"' > /etc/containers/containers.conf
             docker load -i {SHARED}/*.image.tar""")
     sh("ip address add 10.0.0.9/24 dev internet")
     internet.serve("minio", "MINIO_ROOT_USER=minio MINIO_ROOT_PASSWORD=old-secret minio server minio-data")
