@@ -5,8 +5,8 @@
 /** Whether the node requires an access key. */
 export const isLocked = document.querySelector('[data-locked]') !== null;
 
-/** The options that a `curl` command needs for a request with a key. */
-export const credentials = isLocked ? '-u "$GOSSIP_CDN_KEY" ' : '';
+/** The options that a `curl` command needs for a request with a key, with placeholders for the key. */
+export const credentials = isLocked ? '-u KEY_ID:SECRET ' : '';
 
 /** The name of the key in the tab's storage, or in the browser's if the user stays signed in. */
 const STORED = 'access-key';
