@@ -30,7 +30,7 @@ def churn():
                 time.sleep(random.random() * 0.1)
                 command.kill()
             said = command.communicate()[1]
-            assert command.returncode <= 0 or "no such release" in said, said
+            assert command.returncode <= 0 or "no earlier release" in said, said
             done[{0: words[0], -9: "killed"}.get(command.returncode, "refused")] += 1
 
     def reader(_):

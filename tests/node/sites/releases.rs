@@ -25,7 +25,7 @@ fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
     let published = first.publish(&node, &[]).expect(0);
     assert_eq!(published.text().trim(), node.url("/").replace("127.0.0.1", NAME));
     assert_eq!(["/", "/old", "/.well-known/security.txt"].map(|path| visit(&node, path).text()), ["/1.js", "old", "contact"]);
-    assert!(admin(&node, &["rollback", "site"]).expect(3).said.contains("no such release"));
+    assert!(admin(&node, &["rollback", "site"]).expect(3).said.contains("no earlier release"));
 
     assert!(build(2).publish(&node, &[]).expect(0).said.contains("release 2 is live: 3 files, 2 sent"));
     let page = visit(&node, "/");

@@ -69,7 +69,7 @@ struct Staged {
 type Indexes = BTreeMap<Uuid, Index>;
 
 pub(super) fn no_release(site: &str) -> CommandError {
-    CommandError::NotFound(format!("{site} has no such release to go back to; see `gossip-cdn site releases {site}`"))
+    CommandError::NotFound(format!("{site} has no earlier release, or none with the given number; see `gossip-cdn site releases {site}`"))
 }
 
 /// The head of a site and its entity tag; an empty head without a tag if the site has none.
