@@ -22,6 +22,8 @@ from workload import Workload
 MIN_SUCCESSES, MIN_ANSWERED = 5, 0.25
 # Some faults end before the nodes notice them, and others outlast a request's ten seconds.
 DURATIONS = 2, 2, 3, 5, 12
+# A short fault may have no effect, such as a cut link that carried no packet. It is tried up to so many times.
+MAX_TRIES = 3
 
 
 class Schedule:
@@ -30,7 +32,7 @@ class Schedule:
     def __init__(self, faults, workload, kinds, seconds):
         self.faults, self.workload, self.chance, self.kinds = faults, workload, faults.chance, kinds
         self.transient = [kind for kind in kinds if kind != "disk"]
-        self.end, self.applied = now() + seconds, set()
+        self.end, self.applied = now() + seconds, Counter()
 
     def run(self):
         while not self.is_over():
@@ -42,7 +44,8 @@ class Schedule:
                 self.apply_transient()
 
     def is_over(self):
-        return now() > self.end and self.applied == set(self.kinds)
+        has_had_its_turn = lambda kind: self.applied[kind] >= (1 if self.faults.acted[kind] else MAX_TRIES)
+        return now() > self.end and all(map(has_had_its_turn, self.kinds))
 
     def apply_transient(self):
         for kind in self.chance.sample(self.transient, len(self.transient)):
@@ -60,7 +63,7 @@ class Schedule:
                 print(f"{now():9.3f} {each}: nodes {[node.number for node in victims]}")
                 time.sleep(self.chance.choice(DURATIONS))
         print(f"{now():9.3f} healed")
-        self.applied.add(kind)
+        self.applied[kind] += 1
         self.workload.wait_for_writes()
         time.sleep(self.chance.uniform(0, 2))
 

@@ -108,7 +108,7 @@ class Node:
         self.process.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
 
     def set_clock(self, offset):
-        """Within a second, the node's wall clock jumps to so many seconds after the true time."""
+        """When libfaketime next reads its file, the node's wall clock jumps to so many seconds after the true time."""
         draft = self._clock.with_suffix(".draft")
         draft.write_text(f"{offset:+}\n")
         draft.replace(self._clock)

@@ -24,6 +24,11 @@ def _probe(node):
     return node.client(timeout=0.3).send("GET", "/healthz").status
 
 
+def _clock_offset(node):
+    """Seconds by which the node's clock is ahead. The `Date` header is cached, so a jump shows late."""
+    return parsedate_to_datetime(node.ask("GET", "/healthz").headers["date"]).timestamp() - time.time()
+
+
 class Faults:
     def __init__(self, cluster, network, workload, chance):
         self.cluster, self.network, self.workload, self.chance, self.acted = cluster, network, workload, chance, Counter()
@@ -66,9 +71,9 @@ class Faults:
         offsets = {node: self.chance.choice(CLOCK_OFFSETS) for node in self._pick(len(self.cluster.nodes) - 1)}
         for node, offset in offsets.items():
             node.set_clock(offset)
+        wait_until("the clocks have jumped", lambda: all(abs(_clock_offset(node) - offsets[node]) < 3 for node in offsets))
+        self.acted["clock"] += bool(offsets)
         yield list(offsets)
-        dates = {node: parsedate_to_datetime(node.ask("GET", "/healthz").headers["date"]) for node in offsets}
-        self.acted["clock"] += any(abs(dates[node].timestamp() - time.time() - offsets[node]) < 3 for node in offsets)
 
     @contextmanager
     def disk(self):
