@@ -15,15 +15,18 @@ const CRATES: &[&[&str]] = &[
     &["service"],
     &["runtime"],
     &["server"],
-    &["schema"],
+    &["platform", "schema"],
     &["store"],
     &["protocol"],
+    &["model"],
 ];
-/// The command line, the client library and the bootstrap node store no blobs, so they may use only these crates.
-const CLIENT_CRATES: &[&str] = &["client", "server", "schema", "protocol"];
+/// The command line and the client library build no web server and no protocol core, so they may use only these crates.
+const CLIENT_CRATES: &[&str] = &["client", "platform", "schema", "model"];
+/// The bootstrap node stores no blobs, so it may use only these crates.
+const BOOTSTRAP_CRATES: &[&str] = &["server", "platform", "schema", "protocol", "model"];
 /// The top-level modules of the protocol core, from top to bottom. A module may use its own layer and lower layers.
 const CORE_MODULES: &[&[&str]] =
-    &[&["node"], &["writes"], &["placement"], &["sync"], &["membership"], &["io", "wire", "store"], &["history"], &["model"], &["planted"]];
+    &[&["node"], &["writes"], &["placement"], &["sync"], &["membership"], &["io", "wire", "store"], &["history"], &["calls", "schedule"]];
 
 /// Words that standard terms have replaced, and the folder in which each is retired. `_` separates two words.
 const RETIRED: &[(&str, &str)] = &[
@@ -31,6 +34,7 @@ const RETIRED: &[(&str, &str)] = &[
     ("", "review reviewing agenda census survey letting_go receipt receipts showing papers errand courier screening elsewhere"),
     ("src/store/", "settle settled settling base card"),
     ("src/protocol/", "token site spread facts letter letters seats seating talk speaking hearing telling"),
+    ("src/model/", "token site spread facts letter letters seats seating talk speaking hearing telling"),
     ("src/protocol/history", "settle settled settling guests"),
     ("src/http/", "stage way reach pass allowance heads"),
     ("src/service/", "way reach pass allowance"),
@@ -60,7 +64,8 @@ fn crate_layers(files: &Files) -> Vec<String> {
     let may_use = |user: &str, used: &str| match (user, used) {
         (_, "bootstrap") => user == "daemon",
         ("main", _) => layer(CRATES, used).is_some(),
-        ("cli" | "client" | "bootstrap", _) => CLIENT_CRATES.contains(&used),
+        ("cli" | "client" | "platform" | "schema", _) => CLIENT_CRATES.contains(&used) && layer(CRATES, user) < layer(CRATES, used),
+        ("bootstrap", _) => BOOTSTRAP_CRATES.contains(&used),
         _ => layer(CRATES, user) < layer(CRATES, used),
     };
     let mut violations = Vec::new();
@@ -285,6 +290,8 @@ mod tests {
             ("src/daemon/", "bootstrap", "cluster"),
             ("src/s3/", "service", "http"),
             ("src/cli/", "schema", "store"),
+            ("src/client/", "platform", "server"),
+            ("src/schema/", "model", "protocol"),
             ("src/store/", "protocol", "schema"),
             ("bootstrap/", "server", "runtime"),
         ] {

@@ -7,11 +7,11 @@
 //!    one.
 
 use actix_web::http::StatusCode;
+use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::admission::{FORMAT, Invitation};
 use gossip_cdn_protocol::wire::Join;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::clock::Clock;
 use gossip_cdn_server::problem::Problem;
 
 /// An invitation for everybody.

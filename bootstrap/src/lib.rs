@@ -25,7 +25,7 @@ use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
 use clap::Args;
-use gossip_cdn_server::clock::{self, Clock};
+use gossip_cdn_platform::clock::{self, Clock};
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{self, Guards, Hosts, Origins};
 use gossip_cdn_server::{endpoints, problem, request, serve};

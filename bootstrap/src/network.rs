@@ -9,10 +9,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::model::horizon::Horizon;
 use gossip_cdn_protocol::wire::{Envelope, Introduction, Join, VERSION};
 use gossip_cdn_protocol::{MemberState, NodeId};
-use gossip_cdn_server::clock::Clock;
 use gossip_cdn_server::events::{Feed, Source};
 use parking_lot::Mutex;
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
+use gossip_cdn_platform::clock::random_bytes;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
-use gossip_cdn_server::clock::random_bytes;
 use tokio::sync::oneshot;
 
 use crate::entries::{Body, Entry, MAX_INLINE, Slices};

@@ -13,7 +13,7 @@ use actix_web::http::header::{HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_server::problem::Problem;
 use tokio::time::{sleep, timeout};

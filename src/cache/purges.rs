@@ -13,7 +13,7 @@ use actix_web::HttpResponse;
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Payload;
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::model::purge::{PurgeList, PurgeMessage, PurgeTarget, Purges};
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_schema::cache::PurgeResponse;

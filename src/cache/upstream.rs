@@ -61,7 +61,7 @@ impl OriginClient {
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let mut client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_idle_timeout(KEPT).http1_title_case_headers(true).http1_max_buf_size(BUFFER);
-        Self(client.build((tcp, gossip_cdn_server::tls::trusted_here()).into()))
+        Self(client.build((tcp, gossip_cdn_platform::tls::trusted_here()).into()))
     }
 }
 

@@ -2,8 +2,8 @@
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
-use gossip_cdn_protocol::model::grant::KeyId;
-use gossip_cdn_protocol::model::grant::scope::KeyScope;
+use gossip_cdn_model::grant::KeyId;
+use gossip_cdn_model::grant::scope::KeyScope;
 use gossip_cdn_schema::access::AccessKeyRequest;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_model::object::Object;
 use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::size::Size;

@@ -18,8 +18,8 @@ use std::time::Duration;
 use awc::http::header;
 use clap::Args;
 pub(crate) use gossip_cdn_client::client::Key;
-use gossip_cdn_protocol::model::grant::KeyId;
-use gossip_cdn_server::admin_key::AdminKey;
+use gossip_cdn_model::grant::KeyId;
+use gossip_cdn_platform::admin_key::AdminKey;
 use serde_json::Value;
 
 use super::address::{BlobName, NodeUrl};

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use awc::http::header;
 use clap::Args;
+use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::status::Standing;
-use gossip_cdn_server::clock::Clock;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 

@@ -241,7 +241,7 @@ mod tests {
     const ID: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
 
     fn wanted() -> WantedBlob {
-        let (id, blake3) = (ID.parse().unwrap(), gossip_cdn_protocol::ContentHash::of(b"abc"));
+        let (id, blake3) = (ID.parse().unwrap(), gossip_cdn_model::ContentHash::of(b"abc"));
         WantedBlob { id, version: None, etag: String::new(), size: 3, blake3, media_type: String::new(), file_name: None }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use awc::http::{Method, StatusCode};
 use clap::Args;
-use gossip_cdn_protocol::NodeId;
+use gossip_cdn_model::NodeId;
 use serde_json::Value;
 
 use super::address::NodeUrl;

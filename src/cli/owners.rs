@@ -6,9 +6,9 @@ use std::str::FromStr;
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::model::admission::Invitation;
-use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
+use gossip_cdn_model::NodeId;
+use gossip_cdn_model::admission::Invitation;
+use gossip_cdn_model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::status::Standing;
 use gossip_cdn_schema::time::Span;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_protocol::model::layout::CopyCount;
+use gossip_cdn_model::layout::CopyCount;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
 use serde_json::Value;

@@ -23,7 +23,7 @@ use awc::http::Method;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use gossip_cdn_client::put::{Content, Upload, Uploaded};
-use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_model::ContentHash;
 use gossip_cdn_schema::keys::{base_name, path_of};
 use gossip_cdn_schema::time::Span;
 use serde::Deserialize;

@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use awc::http::{Method, Uri};
 use clap::Args;
-use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::link::SignedLink;
+use gossip_cdn_model::BlobId;
+use gossip_cdn_model::grant::link::SignedLink;
 use gossip_cdn_schema::keys;
 use gossip_cdn_schema::time::Span;
 use percent_encoding::percent_decode_str;

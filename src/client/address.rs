@@ -4,9 +4,9 @@ use std::fmt;
 use std::net::{ToSocketAddrs as _, UdpSocket};
 use std::str::FromStr;
 
-use gossip_cdn_protocol::model::grant::link::PARAMETER;
-use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_protocol::{BlobId, VersionId};
+use gossip_cdn_model::grant::link::PARAMETER;
+use gossip_cdn_model::member::is_base_url;
+use gossip_cdn_model::{BlobId, VersionId};
 use gossip_cdn_schema::keys;
 
 use crate::Error;
@@ -94,7 +94,7 @@ impl FromStr for BlobRef {
             node: Some(parse_node(node)?),
             id: parse_id(id)?,
             share: share_token(link).map(|token| format!("{PARAMETER}={token}")),
-            version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_protocol::model::ids::NameError| bad.to_string())?,
+            version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())?,
         })
     }
 }
@@ -151,7 +151,7 @@ fn parse_node(text: &str) -> Result<NodeUrl, String> {
 }
 
 fn parse_id(text: &str) -> Result<BlobId, String> {
-    text.parse().map_err(|bad: gossip_cdn_protocol::model::ids::NameError| bad.to_string())
+    text.parse().map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())
 }
 
 #[cfg(test)]

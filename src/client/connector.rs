@@ -12,11 +12,11 @@ use std::sync::Arc;
 use actix_service::{Service, fn_service};
 use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection};
 use awc::http::Uri;
-use gossip_cdn_protocol::NodeId;
-use gossip_cdn_server::admin_key;
-use gossip_cdn_server::stream::Stream;
-use gossip_cdn_server::tls::{self, OwnKey};
-use gossip_cdn_server::transport::is_private;
+use gossip_cdn_model::NodeId;
+use gossip_cdn_platform::address::is_private;
+use gossip_cdn_platform::admin_key;
+use gossip_cdn_platform::stream::Stream;
+use gossip_cdn_platform::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 

@@ -2,7 +2,7 @@
 
 use awc::ClientResponse;
 use futures_util::{Stream, stream};
-use gossip_cdn_protocol::BlobId;
+use gossip_cdn_model::BlobId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -13,7 +13,7 @@ pub mod part;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
+use gossip_cdn_model::{BlobId, ContentHash, VersionId};
 use gossip_cdn_schema::keys::base_name;
 use serde::Deserialize;
 

@@ -31,7 +31,7 @@ mod messages;
 #[doc(hidden)]
 pub mod put;
 
-pub use gossip_cdn_protocol::{BlobId, ContentHash};
+pub use gossip_cdn_model::{BlobId, ContentHash};
 
 pub use self::error::Error;
 pub use self::list::{Blob, Object, Page};

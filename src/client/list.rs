@@ -1,7 +1,7 @@
 //! Lists, finds and deletes blobs and the objects in buckets.
 
 use awc::http::Method;
-use gossip_cdn_protocol::{BlobId, ContentHash};
+use gossip_cdn_model::{BlobId, ContentHash};
 use gossip_cdn_schema::keys::path_of;
 use serde::Deserialize;
 

@@ -8,10 +8,10 @@
 use std::path::Path;
 
 use futures_util::future::join_all;
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::Member;
 use gossip_cdn_protocol::model::admission::{Enrolment, Invitation, OwnerKey};
 use gossip_cdn_runtime::peers::{EnrolmentError, ask_for_invitation, public_invitation};
-use gossip_cdn_server::clock;
 use gossip_cdn_store::{Identity, OpenError, Options, Store, Writer};
 use tokio::task::spawn_blocking;
 

@@ -14,12 +14,12 @@ use std::io::{self, BufReader, Seek as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use gossip_cdn_platform::admin_key::AdminKey;
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::history::disk::HistoryStore as _;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
 use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PREVIOUS, piece_path};
 use gossip_cdn_schema::plural::counted;
-use gossip_cdn_server::admin_key::AdminKey;
-use gossip_cdn_server::clock;
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_store::{Imported, OpenError, Restoration, Snapshot, Store};
 

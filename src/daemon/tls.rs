@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use actix_web::web::Data;
+use gossip_cdn_platform::admin_key;
+use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_runtime::gossip::PeerContext;
 use gossip_cdn_runtime::peers::own_key;
 use gossip_cdn_runtime::relays::{self, Relay};
-use gossip_cdn_server::admin_key;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::serve::{ChooseTls, Tunnels, http2};
-use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::Store;
 use rustls::server::{CertificateType, ClientHello};
 use tokio::sync::{Mutex, mpsc};

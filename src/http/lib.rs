@@ -40,6 +40,7 @@ use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResp
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
 use actix_web::{HttpMessage as _, HttpRequest};
+use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::{self, Strangers};
 use gossip_cdn_runtime::peers::reports::Reports;
@@ -48,7 +49,6 @@ use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::request::metrics::RequestMetrics;
-use gossip_cdn_server::stream::Stream;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::{assets, endpoints, problem, request};
 use gossip_cdn_service::Error;

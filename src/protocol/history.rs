@@ -27,7 +27,6 @@ pub mod conflict;
 mod delivery;
 pub mod disk;
 pub mod epoch;
-#[cfg(feature = "testing")]
 pub mod memory;
 pub mod message;
 pub mod ordered;

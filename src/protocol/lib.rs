@@ -44,29 +44,26 @@
 //! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys |
 //! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |
 //! | [`history`] | the message log: causal broadcast and Multi-Paxos |
-//! | [`model`] | plain values: ids, clocks, versions, records, members, access keys, the layout |
-//! | [`planted`] | deliberate bugs that the simulator must detect |
+//! | [`calls`], `schedule` | the ids that match results to requests; a queue of deadlines |
+//! | [`model`] | a crate of its own, with plain values: ids, clocks, versions, records, members, access keys, the layout |
 
+pub mod calls;
 pub mod history;
 pub mod io;
 pub mod membership;
-pub mod model;
 pub mod node;
 pub mod placement;
-pub mod planted;
+mod schedule;
 pub mod store;
 pub mod sync;
 pub mod wire;
 pub mod writes;
 
+pub use gossip_cdn_model as model;
 pub use io::{Command, Event, Input, Output, Persist, Reply};
-pub use model::error::StoreError;
-pub use model::ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
-pub use model::member::{Member, MemberState, Reachability};
-pub use model::record::Record;
-pub use model::stamp::Stamp;
-pub use model::time::{Instant, Now, WallTime};
-pub use model::vector_clock::VectorClock;
-pub use model::version::{Content, Payload, Version, VersionId};
+pub use model::{
+    BlobId, Content, ContentHash, Instant, Member, MemberState, NodeId, Now, Payload, PublicKey, Reachability, Record, Sha256Digest, Stamp,
+    StoreError, VectorClock, Version, VersionId, WallTime, planted,
+};
 pub use node::{Config, Identity, Node};
 pub use store::Store;

@@ -52,15 +52,15 @@ use self::live::Live;
 use self::retry::INITIAL_BACKOFF;
 use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
+use crate::calls::Target;
 use crate::io::ForgetError;
 use crate::model::admission::{Credentials, Expulsion, Scope};
-use crate::model::calls::Target;
 use crate::model::ids::NodeId;
 use crate::model::item::ItemHasher;
 use crate::model::member::{Member, MemberState, Suspicion};
-use crate::model::schedule::Schedule;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
+use crate::schedule::Schedule;
 
 /// How often a node calls a member that it suspects from its own experience.
 const CALL_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 //!
 //! Replicas are full copies; there is no erasure coding. Every node stores all metadata records, but the bytes of a
 //! payload are stored only by its **keepers**. The replication factor (the `copies` setting) says how many keepers
-//! there are, and [rendezvous hashing](crate::model::rendezvous) selects them.
+//! there are, and [rendezvous hashing](crate::model::layout::rendezvous) selects them.
 //!
 //! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the capacity of nodes
 //! and enforces quotas. Beside it, [`transfer`] schedules downloads from peers and [`acks`] counts the copies of a
@@ -36,16 +36,16 @@ use self::replica_count::ReplicaCount;
 use self::second_copy::SecondCopies;
 pub(crate) use self::second_copy::SecondNode;
 use self::transfer::Transfers;
+use crate::calls::{ClientCall, PeerCall, PersistId, Sequence, Target};
 use crate::io::{Outbox, Output, Persist, Reply};
 use crate::membership::Membership;
-use crate::model::calls::{ClientCall, PeerCall, PersistId, Sequence, Target};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::RecordKey;
-use crate::model::keeping::KeepingChange;
+use crate::model::layout::keeping::KeepingChange;
+use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::layout::{Layout, LayoutError, NetworkSettings, PlacementConfig, PlacementStatus};
 use crate::model::owner::OwnerId;
-use crate::model::rendezvous::{Candidate, Ranking};
 use crate::model::time::{Instant, Now};
 use crate::model::version::VersionId;
 use crate::store::{Missing, Store};

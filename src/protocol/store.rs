@@ -4,7 +4,6 @@
 //! Writes are not part of the trait. They are outputs ([`crate::io::Output::Persist`]) that complete asynchronously, so
 //! the core never waits for a write.
 
-#[cfg(feature = "testing")]
 pub mod memory;
 
 use crate::history::disk::HistoryStore;
@@ -13,8 +12,8 @@ use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, first_key};
-use crate::model::keeping::{LocalCopy, Names, Space};
 use crate::model::layout::Layout;
+use crate::model::layout::keeping::{LocalCopy, Names, Space};
 use crate::model::object::archive::ObjectVersionId;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;

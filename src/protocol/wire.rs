@@ -65,6 +65,7 @@ use crate::model::version::Malformed;
 
 /// Largest body of a peer's message, in bytes: a page of records and the largest single record fit.
 pub const MAX_BODY: usize = 4 << 20;
+const _: () = assert!(crate::model::grant::ledger::MAX_SIZE + 1024 <= MAX_BODY, "a ledger and its envelope fit into a call");
 /// Most records in one message.
 pub const MAX_RECORDS: usize = 512;
 /// Most versions in the records of one message. Records that fill [`RECORDS_BUDGET`], and one more record, have fewer.
@@ -269,7 +270,7 @@ impl Rules for Rumors {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::horizon::tests::horizon;
+    use crate::model::fixture::horizon;
     use crate::model::item::{Item, KeyHash, StateHash};
     use crate::model::sketch::{Cell, MAX_CELLS};
     use crate::model::summary::{PARTITIONS, Root};

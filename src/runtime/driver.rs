@@ -33,9 +33,9 @@ use std::time::Duration;
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use gossip_cdn_platform::clock::{self, Clock};
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{Input, Node, StoreError};
-use gossip_cdn_server::clock::{self, Clock};
 use gossip_cdn_store::{Room, Store};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -270,11 +270,11 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_platform::tls::OwnKey;
     use gossip_cdn_protocol::history::message::{Body, Channel};
     use gossip_cdn_protocol::io::{Barrier, Say, SayError};
     use gossip_cdn_protocol::node::{Config, Identity};
     use gossip_cdn_protocol::{Node, PublicKey};
-    use gossip_cdn_server::tls::OwnKey;
     use gossip_cdn_store::{Options, Writer};
     use tokio::task::unconstrained;
 

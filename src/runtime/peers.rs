@@ -36,16 +36,16 @@ use awc::http::header::{CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
 use awc::http::{Method, StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
+use gossip_cdn_platform::tls::OwnKey;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::Invitation;
-use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::wire::{
     Answer, Envelope, Incompatible, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL, VERSION, check_version,
 };
 use gossip_cdn_protocol::{BlobId, Member, NodeId, Version};
 use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
 use gossip_cdn_server::problem;
-use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::{Identity, Store};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

@@ -23,8 +23,8 @@ use std::io;
 use std::time::Duration;
 
 use actix_rt::net::TcpStream;
+use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_server::stream::Stream;
 use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -17,7 +17,7 @@ use actix_web::body::{BodyStream, BoxBody, SizedStream};
 use actix_web::http::{StatusCode, header};
 use actix_web::web::Bytes;
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{BlobId, NodeId, WallTime};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_service::Error;

@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use gossip_cdn_protocol::{ContentHash, NodeId};
+use gossip_cdn_model::{ContentHash, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The name of the file that marks a folder as a backup.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::{BlobId, Payload, Stamp, Version, VersionId, WallTime};
+use gossip_cdn_model::{BlobId, Payload, Stamp, Version, VersionId, WallTime};
 use serde::Serialize;
 use utoipa::ToSchema;
 

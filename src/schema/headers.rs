@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use gossip_cdn_protocol::{ContentHash, Payload};
+use gossip_cdn_model::{ContentHash, Payload};
 
 /// The header of a successful upload whose bytes are known to be on only one disk.
 pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");

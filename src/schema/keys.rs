@@ -9,7 +9,7 @@
 //! | `/-/buckets/BUCKET/KEY` | any bucket of this node's owner |
 //! | `/~OWNER/BUCKET/KEY` | a bucket of the given owner |
 
-use gossip_cdn_protocol::model::object::is_bucket_name;
+use gossip_cdn_model::object::is_bucket_name;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use crate::links::SEGMENT;

@@ -3,8 +3,8 @@
 //! URLs shown to users end in the file name, because many programs derive a file's name or type from its URL. The URL
 //! without the name also works, and is the one sent in the `Location` header.
 
-use gossip_cdn_protocol::model::ids::NameError;
-use gossip_cdn_protocol::{BlobId, Payload};
+use gossip_cdn_model::ids::NameError;
+use gossip_cdn_model::{BlobId, Payload};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::keys;

@@ -1,7 +1,7 @@
 //! Response types of `GET /network`, which describes the members and their recent gossip. Nodes and bootstrap nodes
 //! (discovery servers) use the same format.
 
-use gossip_cdn_protocol::{Member, NodeId, WallTime};
+use gossip_cdn_model::{Member, NodeId, WallTime};
 use serde::Serialize;
 use utoipa::ToSchema;
 use uuid::Uuid;

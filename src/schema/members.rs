@@ -1,6 +1,6 @@
 //! Request and response types of the API for membership, invitations and recovery.
 
-use gossip_cdn_protocol::{Member, MemberState};
+use gossip_cdn_model::{Member, MemberState};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -15,7 +15,7 @@ pub mod traffic;
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::{ContentHash, WallTime};
+use gossip_cdn_model::{ContentHash, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

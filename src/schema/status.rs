@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::model::admission::NotAdmitted;
+use gossip_cdn_model::admission::NotAdmitted;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

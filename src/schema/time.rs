@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use gossip_cdn_protocol::WallTime;
+use gossip_cdn_model::WallTime;
 
 /// A duration, written `30d`, `12h` or `0`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
 use actix_web::web::{Bytes, Payload};
 use futures_util::{Stream, StreamExt as _, stream};
-use gossip_cdn_protocol::Sha256Digest;
+use gossip_cdn_model::Sha256Digest;
 use sha2::{Digest as _, Sha256};
 
 use crate::serve::Connection;

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use gossip_cdn_protocol::WallTime;
+use gossip_cdn_model::WallTime;
+use gossip_cdn_platform::tls::{HTTP, provider};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
@@ -16,11 +17,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader};
-
-use crate::tls::provider;
-
-/// The name of HTTP/1.1 in a TLS handshake.
-pub const HTTP: &[u8] = b"http/1.1";
 
 /// A certificate and its key in files.
 #[derive(Debug)]

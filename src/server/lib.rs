@@ -6,20 +6,18 @@
 //! | [`problem`] | every error as `application/problem+json` |
 //! | [`request`] | request ids, the access log, the audit log, request metrics, `HEAD` for routes that define only `GET` |
 //! | [`guard`] | checks of the `Host` and `Origin` headers |
-//! | [`admin_key`] | the credential in a node's data folder |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
 //! | [`page`], [`mod@assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
 //! | [`events`] | live changes, as server-sent events |
 //! | [`exposition`] | metrics, in the text format that the client asks for |
-//! | [`serve`], [`stream`] | the listener and the HTTP server; its plain and TLS connections |
-//! | [`tls`], [`certificate`] | mutual TLS between nodes; the certificate for browsers |
+//! | [`serve`] | the listener and the HTTP server |
+//! | [`certificate`] | the certificate for browsers |
 //! | [`pool`] | fair sharing of limited resources among clients |
 //! | [`tasks`] | work that must finish even if the client disconnects |
 //! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
 //! | [`transport`] | a client's address behind proxies, and whether its request was encrypted |
 //! | [`exposure`] | whether shared caches and other origins may see a response |
 //! | [`content_policy`] | what a browser may do with a stored file |
-//! | [`clock`] | the operating system's time and random bytes |
 //! | [`logging`], [`signals`] | the log on stderr; SIGINT, SIGTERM and SIGHUP |
 //!
 //! # How an application is put together
@@ -42,11 +40,9 @@
 //!
 //! This crate contains no code that is specific to blobs, buckets or messages.
 
-pub mod admin_key;
 pub mod assets;
 pub mod body;
 pub mod certificate;
-pub mod clock;
 pub mod content_policy;
 pub mod endpoints;
 pub mod events;
@@ -60,8 +56,6 @@ pub mod problem;
 pub mod request;
 pub mod serve;
 pub mod signals;
-pub mod stream;
 pub mod tasks;
 pub mod timeout;
-pub mod tls;
 pub mod transport;

@@ -10,9 +10,9 @@ use std::fmt::{self, Write as _};
 
 use actix_web::http::header;
 use actix_web::{HttpResponse, HttpResponseBuilder};
+use gossip_cdn_platform::clock::entropy;
 
 use crate::assets::Assets;
-use crate::clock::entropy;
 
 /// The parts of a page.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use gossip_cdn_protocol::NodeId;
+use gossip_cdn_model::NodeId;
 use parking_lot::Mutex;
 
 /// How many times as much as it leaves free a client may hold.

@@ -34,6 +34,7 @@ use actix_server::{GracefulShutdownSignal, Server};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, fn_factory, fn_service, map_config};
 use actix_web::body::MessageBody;
 use actix_web::dev::AppConfig;
+use gossip_cdn_platform::stream::Stream;
 use rustls::ServerConfig;
 use rustls::server::{Acceptor, ClientHello};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -46,7 +47,6 @@ pub use self::connection::ResponseBody;
 use self::http2::Frames;
 pub use self::tunnels::{Relayed, Tunnels};
 use crate::pool::Client;
-use crate::stream::Stream;
 
 /// How long an idle connection is kept. Longer than clients and proxies keep theirs (nginx 60 s, Caddy 120 s), so that
 /// they never send into a closing one.

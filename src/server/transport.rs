@@ -6,9 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use actix_web::HttpRequest;
 use actix_web::dev::Extensions;
+use gossip_cdn_platform::address::is_private;
+use gossip_cdn_platform::stream::Stream;
 
 pub use self::proxies::{AddressRange, TrustedProxies};
-use crate::stream::Stream;
 
 /// Marks a connection that uses TLS.
 #[derive(Debug, Clone, Copy)]
@@ -69,15 +70,6 @@ fn plain_to_proxy(request: &HttpRequest) -> Option<IpAddr> {
     let seen = request.connection_info();
     let client = seen.realip_remote_addr().filter(|_| seen.scheme() == "http")?;
     client.parse().or_else(|_| client.parse().map(|address: SocketAddr| address.ip())).ok()
-}
-
-/// Whether the Internet does not route an address.
-pub fn is_private(ip: IpAddr) -> bool {
-    match ip.to_canonical() {
-        // Virtual private networks use 100.64.0.0/10 (RFC 6598).
-        IpAddr::V4(ip) => ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..128, ..]),
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
-    }
 }
 
 #[cfg(test)]

@@ -18,12 +18,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::grant::IssuedKey;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{Object, UPLOAD};
 use gossip_cdn_protocol::{NodeId, Payload, Stamp, WallTime};
-use gossip_cdn_server::clock;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::{ChargedKey, Destination, Multipart, PartWriter, Plan, Store};

@@ -1,9 +1,9 @@
 //! Queries about the network that the APIs need: its owners, live nodes, replication factor and storage capacity.
 
-use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::model::layout::PlacementStatus;
+use gossip_cdn_protocol::model::layout::rendezvous::{Candidate, suffice};
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::rendezvous::{Candidate, suffice};
 use gossip_cdn_protocol::{BlobId, MemberState, Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;

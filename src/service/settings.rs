@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_server::admin_key::AdminKey;
+use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_server::timeout::ClientTimeout;
 
 use crate::auth::{LinkAliases, RootKey};

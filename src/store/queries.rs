@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use gossip_cdn_protocol::history::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
-use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::model::layout::keeping::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::model::layout::{Layout, NetworkSettings};
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;

@@ -14,7 +14,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_model::ContentHash;
 use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PIECES, PREVIOUS, piece_path};
 
 use crate::error::CommandError;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_protocol::model::admission::NotAdmitted;
-use gossip_cdn_protocol::wire::Incompatible;
+use gossip_cdn_model::admission::NotAdmitted;
+use gossip_cdn_model::member::UPGRADE_ADVICE;
 use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Left, Suspect};
 use gossip_cdn_schema::members::{MemberResponse, Members};
 use gossip_cdn_schema::status::Standing;
@@ -64,7 +64,7 @@ fn rejected(standing: &Standing, known: &Members) -> Option<Finding> {
     let why = standing.refused.as_ref()?;
     let is = |reason| why.is(reason);
     let is_expelled = is(NotAdmitted::Expelled);
-    let is_incompatible = why.0.contains(Incompatible::ADVICE);
+    let is_incompatible = why.0.contains(UPGRADE_ADVICE);
     // A node with the owner key needs no invitation. It has only called the wrong address.
     let needs_address =
         !is_incompatible && is_alone(known) && has_owner_key(known) && ![NotAdmitted::Ended, NotAdmitted::Used].into_iter().any(is);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::wire::Incompatible;
+use gossip_cdn_model::member::UPGRADE_ADVICE;
 use serde_json::Value;
 
 use super::Finding;
@@ -29,8 +29,7 @@ fn incompatible(status: &Value, map: &Value) -> Option<Finding> {
     let members: Vec<String> = status["incompatible"].as_object().filter(|members| !members.is_empty())?.iter().map(describe).collect();
     let detail =
         format!("this node uses protocol version {}, and cannot talk to these members: {}", status["protocol"], members.join("; "));
-    let remedy =
-        format!("a release was skipped: put the previous binary back, or upgrade the nodes that are behind; {}", Incompatible::ADVICE);
+    let remedy = format!("a release was skipped: put the previous binary back, or upgrade the nodes that are behind; {UPGRADE_ADVICE}");
     Some(Finding::fault(CHECK, detail, remedy))
 }
 

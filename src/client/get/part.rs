@@ -8,7 +8,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_model::ContentHash;
 
 use crate::error::Error;
 

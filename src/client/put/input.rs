@@ -12,7 +12,7 @@ use std::io::{self, Cursor, Read};
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_model::ContentHash;
 use tokio::sync::mpsc;
 
 /// Bytes read from a file at a time.

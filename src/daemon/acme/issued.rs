@@ -4,9 +4,10 @@
 use std::io;
 use std::sync::Arc;
 
+use gossip_cdn_platform::tls::HTTP;
+use gossip_cdn_platform::tls::provider;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_server::certificate::{HTTP, showing, validity};
-use gossip_cdn_server::tls::provider;
+use gossip_cdn_server::certificate::{showing, validity};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;

@@ -13,7 +13,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::model::grant::{KeyId, Secret};
-use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, RootKey};
 
 use super::{ConfigError, NodeArgs};

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpResponse, post};
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
 use gossip_cdn_protocol::model::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_schema::members::{InvitationResponse, KeyBackup};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::clock;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 

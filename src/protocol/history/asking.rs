@@ -255,7 +255,7 @@ impl CatchUp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     /// How many pages the node fetches, up to `most`, from a source that always announces another one.
     fn pages(brings: impl Fn(u32) -> bool, most: u32) -> u32 {

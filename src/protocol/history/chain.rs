@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::history::epoch::Epoch;
     use crate::history::message::{Body, Frontier};
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
     use crate::model::time::WallTime;
 
     #[test]

@@ -71,7 +71,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     fn epoch(voters: impl IntoIterator<Item = u8>) -> Epoch {
         Epoch { number: 3, voters: voters.into_iter().map(node).collect() }

@@ -18,8 +18,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::model::horizon::{BeyondHorizon, Horizon};
-use crate::model::ids::{NameError, NodeId, text_serde};
+use crate::model::ids::{NameError, NodeId};
 use crate::model::stamp::Stamp;
+use crate::model::text_serde;
 use crate::model::time::WallTime;
 use crate::model::version::MAX_TEXT;
 
@@ -289,8 +290,8 @@ mod base64_bytes {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::model::horizon::tests::horizon;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::horizon;
+    use crate::model::fixture::node;
 
     /// A message of node `origin`, after `newest`.
     pub(crate) fn message(origin: u8, channel: Channel, sequence: u64, newest: &[MessageId]) -> Message {

@@ -43,11 +43,11 @@ use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 pub use steps::{Accepted, Ballot, Batch, Entry, Step, Vote, advance_if_next};
 
+use crate::calls::PeerCall;
 use crate::history::disk::{HistoryChange, Remembered};
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Frontier, Message, MessageId};
 use crate::history::transaction::{Line, Signal, Transaction};
-use crate::model::calls::PeerCall;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};

@@ -229,7 +229,7 @@ fn has_all(holdings: &Holdings, all: &Holdings) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     fn three() -> Epoch {
         Epoch { number: 4, voters: [1, 2, 3].map(node).into() }

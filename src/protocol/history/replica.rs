@@ -47,6 +47,7 @@ use names::MessageNames;
 use rand::rngs::ChaCha8Rng;
 use uuid::Uuid;
 
+use crate::calls::PeerCall;
 use crate::history::asking::{Asking, SessionId};
 use crate::history::causal::{self, Causal};
 use crate::history::chain::{Fork, Link};
@@ -61,7 +62,6 @@ use crate::history::send_queue::SendQueue;
 use crate::history::sending::Sending;
 use crate::history::tail::{Retention, Tail};
 use crate::history::transaction::Transaction;
-use crate::model::calls::PeerCall;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::first_eight;

@@ -129,7 +129,7 @@ fn merge(tell: &mut Tell, more: Tell) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     fn history_clients(epoch: u64) -> Tell {
         Tell { epoch, ..Tell::default() }

@@ -166,7 +166,7 @@ mod tests {
     use crate::history::message::tests::message;
     use crate::history::message::{Frontier, Message};
     use crate::history::ordered::{Batch, Entry};
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
     use crate::model::time::WallTime;
 
     #[test]

@@ -178,9 +178,9 @@ mod tests {
     use crate::history::ordered::{Batch, Entry};
     use crate::history::outcome::Outcome;
     use crate::model::condition::Rejection;
+    use crate::model::fixture::{node, payload, write};
     use crate::model::ids::BlobId;
     use crate::model::record::Record;
-    use crate::model::record::tests::{node, payload, write};
 
     const START: Instant = Instant(0);
     /// A slot so far ahead that no slot of a test is among the last ones.

@@ -83,7 +83,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     const SECOND: u64 = 1_000_000;
 

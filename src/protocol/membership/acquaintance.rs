@@ -101,7 +101,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     fn knowing(met: u8, strangers: u8) -> Acquaintance {
         let mut acquaintance = Acquaintance::default();

@@ -90,7 +90,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     fn live(count: u8) -> Live {
         let mut live = Live::default();

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::ids::NodeId;
-use crate::model::schedule::Schedule;
 use crate::model::time::Instant;
+use crate::schedule::Schedule;
 
 /// How long a direct probe waits for its answer.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -137,7 +137,7 @@ impl Probes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     const MS: u64 = 1000;
 

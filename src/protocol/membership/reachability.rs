@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Membership;
-use crate::model::calls::Target;
+use crate::calls::Target;
 use crate::model::ids::NodeId;
 use crate::model::member::{MAX_RELAYS, Member, MemberState, Reachability};
 use crate::model::owner::OwnerId;

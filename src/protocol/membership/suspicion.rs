@@ -77,7 +77,7 @@ impl Suspected {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     const SECOND: u64 = 1_000_000;
 

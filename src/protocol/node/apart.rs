@@ -61,7 +61,7 @@ impl OtherHistories {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     fn history(id: usize) -> Founding {
         Founding { id: Uuid::from_u128(id as u128), founder: node(1), others: [None; 2], descent: None, began_empty: true }

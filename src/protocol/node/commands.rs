@@ -2,9 +2,9 @@
 //!
 //! A client receives the reply to a write only after the new version is durable on this node.
 
+use crate::calls::{ClientCall, PersistId};
 use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteError, Written};
 use crate::model::admission::NotAdmitted;
-use crate::model::calls::{ClientCall, PersistId};
 use crate::model::condition::{Change, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::BlobId;

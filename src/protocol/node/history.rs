@@ -10,12 +10,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::calls::{ClientCall, PeerCall, PersistId};
 use crate::history::disk::HistoryChange;
 use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{Effect, HistoryPurpose, Replica, World};
 use crate::history::rpc::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::io::{AdoptError, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayError, Standing};
-use crate::model::calls::{ClientCall, PeerCall, PersistId};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, Now};

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use crate::calls::{ClientCall, OwnCall, PeerCall, Target};
 use crate::history::conflict::Conflict;
 use crate::io::{CallError, Event, Input, MemberView, Outbox, Output, Persist, Reply};
 use crate::membership::health::LATE;
 use crate::membership::probing::{Due, HELPERS, PROBE_TIMEOUT};
 use crate::membership::{Doubt, Heard, Membership, Merged, allowance};
-use crate::model::calls::{ClientCall, OwnCall, PeerCall, Target};
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;

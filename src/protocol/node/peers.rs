@@ -3,10 +3,10 @@
 //! Every message is validated before it changes any state: protocol version, cluster name, size limits and, in a closed
 //! network, the sender's membership.
 
+use crate::calls::{OwnCall, PeerCall};
 use crate::io::{CallError, Event, Misbehaviour, Outbox, Output, Refusal};
 use crate::membership::allowance;
 use crate::model::admission::NotAdmitted;
-use crate::model::calls::{OwnCall, PeerCall};
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;

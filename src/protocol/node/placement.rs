@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::calls::{ClientCall, TransferId};
 use crate::io::{Event, FetchError, Holders, Misbehaviour, NoHolder, Outbox, Output, Reply};
-use crate::model::calls::{ClientCall, TransferId};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::RecordKey;

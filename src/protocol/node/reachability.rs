@@ -6,8 +6,8 @@
 //! 2. In a closed network, a callback goes only to the address that the member has signed.
 //! 3. A failed callback says nothing about the life of either node, so the failure detector ignores it.
 
+use crate::calls::{PeerCall, Target};
 use crate::io::{CallError, Event, Outbox, Output, Persist, Refusal};
-use crate::model::calls::{PeerCall, Target};
 use crate::model::ids::NodeId;
 use crate::model::member::{MemberState, Reachability};
 use crate::model::time::Now;

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::model::calls::PersistId;
+use crate::calls::PersistId;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
 use crate::model::owner::OwnerId;

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use rand::seq::IteratorRandom;
 
+use crate::calls::ClientCall;
 use crate::history::ordered::Accepted;
 use crate::io::{CallError, Outbox, Output, RecoverError, Reply};
-use crate::model::calls::ClientCall;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::owner::OwnerId;

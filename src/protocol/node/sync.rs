@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use crate::calls::{ClientCall, PeerCall, Target};
 use crate::io::{CallError, Event, Misbehaviour, Outbox, Output};
 use crate::membership::allowance;
-use crate::model::calls::{ClientCall, PeerCall, Target};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::RecordKey;

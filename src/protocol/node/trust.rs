@@ -16,10 +16,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::calls::{ClientCall, Target};
 use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, NotAdmitted, Scope};
-use crate::model::calls::{ClientCall, Target};
 use crate::model::grant::ledger::{Ledger, LedgerChange};
 use crate::model::grant::link::SignedLink;
 use crate::model::grant::{Invalid, IssuedKey};

@@ -2,8 +2,8 @@
 //!
 //! The tasks run after every input, so they do not have to wait for the next timer tick.
 
+use crate::calls::{OwnCall, Target};
 use crate::io::{CallError, Outbox, Output};
-use crate::model::calls::{OwnCall, Target};
 use crate::model::error::StoreError;
 use crate::model::time::Now;
 use crate::node::{Node, Purpose};

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::calls::{ClientCall, PeerCall, TransferId};
 use crate::history::disk::HistoryChange;
 use crate::history::outcome::{Outcomes, PinChange, RequestId};
 use crate::io::{Barrier, Outbox, Output, Persist, RecordChange, Refusal, Reply, Unavailable, Write, WriteError};
-use crate::model::calls::{ClientCall, PeerCall, TransferId};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::MemberState;

@@ -14,8 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::calls::ClientCall;
 use crate::io::Written;
-use crate::model::calls::ClientCall;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::time::Instant;
@@ -175,9 +175,9 @@ impl Owed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::fixture::node;
     use crate::model::ids::BlobId;
     use crate::model::item::KeyHash;
-    use crate::model::record::tests::node;
     use crate::model::version::VersionId;
 
     fn write(n: u8) -> (Written, RecordKey, Ack) {

@@ -23,13 +23,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Context, Effect, Pending, Placement, PlacementPurpose};
+use crate::calls::PeerCall;
 use crate::io::{Outbox, Output, Persist};
 use crate::membership::{Membership, allowance};
-use crate::model::calls::PeerCall;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
-use crate::model::keeping::{KeepingChange, Names};
-use crate::model::rendezvous::suffice;
+use crate::model::layout::keeping::{KeepingChange, Names};
+use crate::model::layout::rendezvous::suffice;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};

@@ -15,16 +15,16 @@
 use std::time::Duration;
 
 use super::{Context, Effect, Pending, Placement, PlacementPurpose};
+use crate::calls::ClientCall;
 use crate::io::{Output, Persist, Reply};
 use crate::membership::allowance;
-use crate::model::calls::ClientCall;
 use crate::model::error::StoreError;
 use crate::model::horizon::MODEST;
 use crate::model::ids::NodeId;
+use crate::model::layout::rendezvous::Candidate;
 use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutError, NetworkSettings, Offer};
 use crate::model::member::MemberState;
 use crate::model::owner::OwnerId;
-use crate::model::rendezvous::Candidate;
 use crate::store::Store;
 use crate::wire::{MAX_COUNTED, Request};
 

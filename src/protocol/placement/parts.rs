@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::model::calls::Sequence;
+use crate::calls::Sequence;
 use crate::model::time::Instant;
 use crate::placement::transfer::PARALLEL_FROM;
 

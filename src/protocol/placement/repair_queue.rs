@@ -12,8 +12,8 @@ use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use crate::model::ids::ContentHash;
-use crate::model::schedule::Schedule;
 use crate::model::time::Instant;
+use crate::schedule::Schedule;
 
 /// Most payloads listed: some megabytes.
 const MAX_LISTED: usize = 16_384;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Context, Placement, PlacementPurpose};
+use crate::calls::ClientCall;
 use crate::io::{Output, Reply};
-use crate::model::calls::ClientCall;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::layout::CopyCounts;

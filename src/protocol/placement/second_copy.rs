@@ -20,13 +20,13 @@ use std::time::Duration;
 use rand::seq::SliceRandom;
 
 use super::{Context, Effect, Placement, payload_of};
+use crate::calls::ClientCall;
 use crate::io::{Outbox, Output, Reply};
 use crate::membership::Membership;
-use crate::model::calls::ClientCall;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::layout::Offer;
-use crate::model::rendezvous::{Candidate, Ranking};
+use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::time::Instant;
 use crate::model::version::VersionId;
 use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};

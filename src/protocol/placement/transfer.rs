@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
 
+use crate::calls::{ClientCall, Sequence, TransferId};
 use crate::io::Fetch;
 use crate::membership::Membership;
-use crate::model::calls::{ClientCall, Sequence, TransferId};
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::time::Instant;
 use crate::placement::parts::PART;

@@ -38,8 +38,8 @@ use std::time::Duration;
 use finding::{Finding, Search, SearchKind};
 pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of, sketches_of};
 
+use crate::calls::Target;
 use crate::io::Counters;
-use crate::model::calls::Target;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::{KeyHash, RecordKey};

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::calls::PersistId;
+use crate::calls::PersistId;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key};

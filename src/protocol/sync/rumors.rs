@@ -233,9 +233,9 @@ impl RumorQueues {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::fixture::node;
     use crate::model::ids::BlobId;
     use crate::model::item::KeyHash;
-    use crate::model::record::tests::node;
     use crate::model::version::VersionId;
 
     fn key(n: u64) -> RecordKey {

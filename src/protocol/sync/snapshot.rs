@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::model::calls::Target;
+use crate::calls::Target;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::{first_key, next_key};
@@ -297,9 +297,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::calls::PersistId;
+    use crate::calls::PersistId;
+    use crate::model::fixture::{node, payload, write};
     use crate::model::item::{Item, ItemHasher, KeyHash, StateHash};
-    use crate::model::record::tests::{node, payload, write};
     use crate::model::sketch::SketchHasher;
     use crate::model::version::Content;
     use crate::store::memory::MemoryStore;

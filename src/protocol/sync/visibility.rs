@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::calls::ClientCall;
 use crate::io::{Outbox, Output, Reply};
-use crate::model::calls::ClientCall;
 use crate::model::ids::NodeId;
 use crate::model::item::RecordKey;
 use crate::model::time::Instant;

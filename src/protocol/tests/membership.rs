@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_cdn_protocol::calls::{OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::io::{CallError, Outbox, Persist, Status};
-use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::store::memory::MemoryStore;

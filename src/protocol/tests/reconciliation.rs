@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
+use gossip_cdn_protocol::calls::{OwnCall, PeerCall};
 use gossip_cdn_protocol::io::{Counters, Outbox, Refusal};
-use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall};
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::node::{Config, Identity};

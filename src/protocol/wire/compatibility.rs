@@ -6,6 +6,8 @@
 
 use std::ops::RangeInclusive;
 
+use crate::model::member::UPGRADE_ADVICE;
+
 /// The protocol version that this release sends.
 pub const VERSION: u32 = 3;
 /// The version of the first release. Earlier builds did not change their formats in two steps.
@@ -13,15 +15,10 @@ const FIRST_RELEASED: u32 = 3;
 
 /// Another node uses a protocol version that does not work with this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("protocol version {theirs} does not work with this node's version {VERSION}; {}", Self::ADVICE)]
+#[error("protocol version {theirs} does not work with this node's version {VERSION}; {UPGRADE_ADVICE}")]
 pub struct Incompatible {
     /// The other node's version.
     pub theirs: u32,
-}
-
-impl Incompatible {
-    /// What the operator should do.
-    pub const ADVICE: &str = "upgrade all nodes one release at a time: see \"Upgrading\" in docs/operating.md";
 }
 
 /// Checks the version of another node's message.

@@ -77,7 +77,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::horizon::tests::horizon;
+    use crate::model::fixture::horizon;
     use crate::wire::VERSION;
 
     fn heartbeat() -> Heartbeat {

@@ -15,9 +15,9 @@ use uuid::Uuid;
 
 use super::queue::Queue;
 use super::{Context, Effect, may_write};
+use crate::calls::{PeerCall, PersistId, Target, TransferId};
 use crate::history::outcome::{Outcomes, Pin, PinChange, RequestId};
 use crate::io::{Fetch, FetchError, Outbox, Output};
-use crate::model::calls::{PeerCall, PersistId, Target, TransferId};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::time::Instant;

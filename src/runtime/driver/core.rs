@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::io::{Fetch, Refusal, WriteError};
-use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
 use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreError};
-use gossip_cdn_server::clock::Clock;
 use gossip_cdn_store::{Generation, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -42,7 +42,7 @@ pub(super) enum Task {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),
     Fetch(Fetch),
-    Hurry(protocol::model::calls::TransferId),
+    Hurry(protocol::calls::TransferId),
     Inspect(PeerCall, Vec<protocol::ContentHash>),
     Heartbeat(Heartbeat),
 }

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::calls::PersistId;
+use gossip_cdn_protocol::calls::PersistId;
 use gossip_cdn_protocol::{Persist, StoreError};
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_store::{Pin, Room, Store};

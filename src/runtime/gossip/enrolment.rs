@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_platform::clock::{self, Clock};
 use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, NodeCredentials};
 use gossip_cdn_protocol::{Member, NodeId, WallTime};
-use gossip_cdn_server::clock::{self, Clock};
 use gossip_cdn_server::pool::subnet_of;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::AUDIT;

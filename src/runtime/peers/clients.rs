@@ -10,9 +10,9 @@ use std::rc::Rc;
 
 use awc::http::Method;
 use awc::{Client, ClientRequest, Connector};
+use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::model::calls::Target;
-use gossip_cdn_server::tls::OwnKey;
+use gossip_cdn_protocol::calls::Target;
 
 use super::built;
 use super::connector::{Dialer, url};

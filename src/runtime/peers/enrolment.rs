@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use awc::http::Method;
 use bytes::Bytes;
+use gossip_cdn_platform::clock;
+use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::{Entrance, Invitation, OwnerKey};
-use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::wire::{Envelope, Incompatible, MAX_BODY, SMALL_CALL, VERSION};
-use gossip_cdn_server::clock;
-use gossip_cdn_server::tls::OwnKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::MemberView;
-use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{MemberState, NodeId};

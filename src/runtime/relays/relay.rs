@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix_rt::net::TcpStream;
+use gossip_cdn_platform::stream::Stream;
+use gossip_cdn_platform::tls;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
-use gossip_cdn_server::stream::Stream;
-use gossip_cdn_server::tls;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::tcp::{ReadHalf, WriteHalf};

@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::membership::Membership;
-use gossip_cdn_protocol::model::calls::Target;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::Instant;

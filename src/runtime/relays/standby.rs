@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use gossip_cdn_protocol::model::calls::Target;
-use gossip_cdn_server::tls::OwnKey;
+use gossip_cdn_platform::tls::OwnKey;
+use gossip_cdn_protocol::calls::Target;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use actix_rt::net::TcpStream;
+use gossip_cdn_platform::stream::Stream;
 use rustls::ServerConfig;
 use tokio::sync::{Mutex, mpsc};
-
-use crate::stream::Stream;
 
 /// Marks a connection that has come through a relay. Its peer address is that of the relay.
 #[derive(Debug, Clone, Copy)]

@@ -12,11 +12,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::{KeyId, Secret};
 use gossip_cdn_runtime::driver::Handle;
-use gossip_cdn_server::clock;
 
 use crate::{Error, Settings};
 

@@ -13,9 +13,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_platform::address::is_private;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret};
 use gossip_cdn_server::request::Sender;
-use gossip_cdn_server::transport::is_private;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
 

@@ -1,11 +1,11 @@
 //! Issues and revokes access keys. The caller has checked that the client has the admin right.
 
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::{IssuedKey, KeyId, MAX_NAME, NEVER, Secret, is_key_name};
 use gossip_cdn_protocol::{ContentHash, WallTime};
-use gossip_cdn_server::clock;
 
 use crate::{Error, Service};
 

@@ -4,6 +4,7 @@
 //!    key.
 //! 2. A node verifies each signature once and caches the result. It checks expiry and revocation on every request.
 
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
@@ -12,7 +13,6 @@ use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::{BlobId, PublicKey};
 use gossip_cdn_schema::keys::is_folder;
-use gossip_cdn_server::clock;
 use gossip_cdn_server::request::Sender;
 
 use super::{AuthState, Denial, Principal, Resource, Shared};

@@ -13,10 +13,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::io::{Barrier, Unavailable, Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::{BlobId, Version};
-use gossip_cdn_server::clock;
 use gossip_cdn_store::Generation;
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -8,8 +8,8 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
-use gossip_cdn_protocol::{NodeId, PublicKey};
-use gossip_cdn_server::tls::OwnKey;
+use gossip_cdn_model::{NodeId, PublicKey};
+use gossip_cdn_platform::tls::OwnKey;
 use rustls::pki_types::ServerName;
 use tokio::io::copy_bidirectional;
 use tokio_rustls::{TlsAcceptor, TlsConnector};

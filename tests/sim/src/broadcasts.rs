@@ -13,10 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
 use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer, HistoryCall, Piece};
-use gossip_cdn_protocol::model::calls::ClientCall;
 
 /// Rounds that it takes to get a page of missing messages.
 const PAGE_ROUNDS: u64 = 3;

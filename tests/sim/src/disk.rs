@@ -18,11 +18,11 @@ use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
+use gossip_cdn_protocol::calls::TransferId;
 use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::history::memory::MemoryHistory;
 use gossip_cdn_protocol::history::outcome::{Pin, PinChange, RequestId};
 use gossip_cdn_protocol::io::RecordChange;
-use gossip_cdn_protocol::model::calls::TransferId;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
 use gossip_cdn_protocol::model::layout::Layout;
@@ -570,7 +570,7 @@ impl Disk {
     }
 
     /// The first persist in the queue, if there is one.
-    pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::model::calls::PersistId> {
+    pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::calls::PersistId> {
         self.queue.iter().find_map(|queued| match queued {
             Queued::File { .. } | Queued::Row { .. } | Queued::Unlink(_) => None,
             Queued::Persist(persist) => Some(persist.id),

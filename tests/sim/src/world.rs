@@ -39,11 +39,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::history::tail::Retention;
 use gossip_cdn_protocol::io::{Counters, MemberView, Reply};
 use gossip_cdn_protocol::model::admission::Invitation;
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::{Command, Input, Member, Node, NodeId, planted};
 use rand::SeedableRng;

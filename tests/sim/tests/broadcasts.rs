@@ -1,9 +1,9 @@
 //! Tests how the simulator counts the rounds of a causal broadcast.
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
 use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer, HistoryCall, News, Piece, Update};
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_sim::broadcasts::Broadcasts;
 

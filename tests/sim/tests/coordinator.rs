@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::message::{Channel, MessageId};
 use gossip_cdn_protocol::io::{Reply, Standing};
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_sim::World;
 use gossip_cdn_sim::world::Unsynced;
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::disk::Place;
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Command, Reply, Said, SayError, Standing};
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_sim::world::{Again, Unsynced};
 use gossip_cdn_sim::{Latency, Model, World};
 

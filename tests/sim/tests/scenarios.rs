@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::message::{Body, Channel};
 use gossip_cdn_protocol::io::{Counters, ForgetError, Reply, Said, Say, Standing, WriteError, Written};
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::{BlobId, Command, Content, MemberState, Record};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};

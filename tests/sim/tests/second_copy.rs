@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::Command;
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::Reply;
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};

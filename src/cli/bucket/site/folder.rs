@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_model::ContentHash;
 use gossip_cdn_schema::site::{RULE_FILES, Rules};
 use tokio::task::spawn_blocking;
 use walkdir::WalkDir;

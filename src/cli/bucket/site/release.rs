@@ -19,10 +19,10 @@ use awc::http::Method;
 use awc::http::header::{self, HeaderValue};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::{ContentHash, WallTime};
+use gossip_cdn_model::{ContentHash, WallTime};
+use gossip_cdn_platform::clock::{Clock, random_bytes};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::site::{FILES, File, HEAD, Index, MAX_INDEX, MAX_PREVIEWS, Release, SiteHead};
-use gossip_cdn_server::clock::{Clock, random_bytes};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_server::tls;
+use gossip_cdn_platform::tls;
 use http_body_util::BodyExt as _;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
 use object_store::{ClientConfigKey, ClientOptions};

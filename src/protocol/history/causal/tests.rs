@@ -5,7 +5,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::model::record::tests::node;
+use crate::model::fixture::node;
 
 fn id(place: usize) -> NodeId {
     node(u8::try_from(place).expect("few"))
@@ -441,7 +441,7 @@ fn however_many_origins_there_are_the_next_message_can_name_what_comes_before_it
     machine.on_local("a".into(), Body::of(vec![]), WallTime(0), Instant(0), &mut out).expect("there is room");
     machine.check();
     let own = machine.known(MessageId { origin: id(0), channel: Channel::Causal, sequence: 1 }).expect("it is pending");
-    assert_eq!((own.frontier.newest.len(), own.validate(crate::model::horizon::tests::horizon())), (MAX_ORIGINS - 1, Ok(())));
+    assert_eq!((own.frontier.newest.len(), own.validate(crate::model::fixture::horizon())), (MAX_ORIGINS - 1, Ok(())));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use rand::SeedableRng;
 use super::*;
 use crate::history::message::tests::message;
 use crate::history::message::{Body, Channel};
-use crate::model::record::tests::node;
+use crate::model::fixture::node;
 
 fn any_frontier(_: &Frontier) -> bool {
     true

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::{Accepted, AfterOrdered, Ballot, Batch, HistoryChange, Ordered, OrderedEffect, PARTICIPATION, Step, TAKEOVER_SLOTS, Vote};
+use crate::calls::PeerCall;
 use crate::history::transaction::Signal;
-use crate::model::calls::PeerCall;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};

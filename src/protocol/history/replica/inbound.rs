@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use super::routing::told_directly;
 use super::{Effect, FAN_OUT, HistoryPurpose, Network, Replica, Then, World};
+use crate::calls::PeerCall;
 use crate::history::causal::{TOLD_BUDGET, Tell};
 use crate::history::message::MessageId;
 use crate::history::ordered::{Step, Vote};
 use crate::history::rpc::{Ask, HistoryAnswer, HistoryCall, News, Piece};
 use crate::history::sending;
 use crate::history::transaction::{Line, Signal};
-use crate::model::calls::PeerCall;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};

@@ -86,7 +86,7 @@ impl MessageNames {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
+    use crate::model::fixture::node;
 
     #[test]
     fn no_name_that_others_may_know_is_given_again() {

@@ -1,8 +1,8 @@
 //! Tests a node of a closed network among members of other protocol versions.
 
+use crate::calls::PeerCall;
 use crate::io::{CallError, Input, Output, Refusal};
 use crate::model::admission::{Credentials, Enrolment, Invitation, OwnerKey};
-use crate::model::calls::PeerCall;
 use crate::model::ids::NodeId;
 use crate::model::member::{Member, MemberState};
 use crate::model::owner::{Guest, OwnerId};

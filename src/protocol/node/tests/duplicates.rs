@@ -1,8 +1,8 @@
 //! Tests how a node reacts when it detects that another node uses the same key.
 
+use crate::calls::{ClientCall, PeerCall};
 use crate::history::conflict::Conflict;
 use crate::io::{Command, Input, Output, Refusal, Reply, SayError, WriteError};
-use crate::model::calls::{ClientCall, PeerCall};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId, PublicKey};
 use crate::model::member::{Member, MemberState};

@@ -1,7 +1,7 @@
 //! Tests discovery and failure detection through heartbeats on the local network.
 
+use crate::calls::{ClientCall, OwnCall};
 use crate::io::{CallError, Command, Input, Output};
-use crate::model::calls::{ClientCall, OwnCall};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::member::MemberState;
 use crate::model::time::{Instant, Now, WallTime};

@@ -3,10 +3,10 @@
 use rand::SeedableRng;
 
 use super::*;
+use crate::model::fixture::node;
 use crate::model::ids::{BlobId, PublicKey};
 use crate::model::item::{ItemHasher, KeyHash, RecordKey};
 use crate::model::member::{Member, MemberState};
-use crate::model::record::tests::node;
 
 fn missing(n: u8, size: u64) -> Missing {
     Missing { hash: ContentHash([n; 32]), size, key: RecordKey { hash: KeyHash(0), blob: BlobId(uuid::Uuid::nil()) } }

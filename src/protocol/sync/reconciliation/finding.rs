@@ -277,8 +277,8 @@ fn surplus(theirs: &[Cell], ours: &[Cell]) -> i128 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::fixture::sketch;
     use crate::model::sketch::SketchHasher;
-    use crate::model::sketch::tests::sketch;
 
     fn finding(sizes: u64) -> Finding {
         let summary = Summary::new(SketchHasher::new("test"));

@@ -221,8 +221,8 @@ pub fn records_of<S: Store>(ask: &[KeyHash], records: &Records<S>) -> Result<Rec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::tests::node;
-    use crate::model::sketch::tests::sketch;
+    use crate::model::fixture::node;
+    use crate::model::fixture::sketch;
 
     const SECOND: u64 = 1_000_000;
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Origin, Stage, TIMEOUT};
+use crate::calls::ClientCall;
 use crate::io::WriteError;
-use crate::model::calls::ClientCall;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::time::Instant;
 use crate::model::version::Content;

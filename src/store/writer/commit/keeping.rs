@@ -1,8 +1,8 @@
 //! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica placement changes. Only
-//! cached copies can be evicted. The rules are in [`gossip_cdn_protocol::model::keeping`].
+//! cached copies can be evicted. The rules are in [`gossip_cdn_protocol::model::layout::keeping`].
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::model::keeping::KeepingChange;
+use gossip_cdn_protocol::model::layout::keeping::KeepingChange;
 use redb::Error;
 
 use super::Batch;

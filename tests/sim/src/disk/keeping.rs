@@ -1,8 +1,8 @@
 //! Tracks which payloads on a simulated disk are replicas and which are cache, following the rules in
-//! [`gossip_cdn_protocol::model::keeping`].
+//! [`gossip_cdn_protocol::model::layout::keeping`].
 
 use gossip_cdn_protocol::model::item::RecordKey;
-use gossip_cdn_protocol::model::keeping::{KeepingChange, Names, Space};
+use gossip_cdn_protocol::model::layout::keeping::{KeepingChange, Names, Space};
 use gossip_cdn_protocol::{ContentHash, Persist, Version};
 
 use super::{Disk, Platter, Queued};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Barrier, Unavailable, WriteError, Written};
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::writes::consistency::is_strong;
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, NodeId};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::disk::Founding;
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, NodeId};
 use rand::RngExt;

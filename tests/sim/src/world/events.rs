@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::{OwnCall, TransferId};
 use gossip_cdn_protocol::io::{CallError, Fetch};
-use gossip_cdn_protocol::model::calls::{OwnCall, TransferId};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Request};
 use gossip_cdn_protocol::{BlobId, ContentHash, Input};
 

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{Member, Node, NodeId, Reachability};
 use rand::RngExt;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall, TransferId};
 use gossip_cdn_protocol::io::{Counters, FetchError};
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, Invitation};
-use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, TransferId};
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Reply, WriteError};
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::condition::Rejection;
 use rand::RngExt;
 use rand::seq::IteratorRandom;

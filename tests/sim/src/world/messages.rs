@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::{ClientCall, Target};
 use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::memory::MemoryHistory;
@@ -11,7 +12,6 @@ use gossip_cdn_protocol::history::message::{Body, Channel, Message};
 use gossip_cdn_protocol::history::ordered::{Batch, Entry, Step};
 use gossip_cdn_protocol::history::rpc::Ask;
 use gossip_cdn_protocol::io::Say;
-use gossip_cdn_protocol::model::calls::{ClientCall, Target};
 use gossip_cdn_protocol::wire::Request;
 use gossip_cdn_protocol::{Command, Input, NodeId};
 use rand::RngExt;

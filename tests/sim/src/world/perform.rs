@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::history::outcome::RequestId;
 use gossip_cdn_protocol::io::{CallError, Event as Noted, Misbehaviour, RecoverError, Refusal, Reply, Written};
-use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::placement::transfer::Lane;

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 
-use gossip_cdn_protocol::model::calls::PeerCall;
+use gossip_cdn_protocol::calls::PeerCall;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig};
 use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};

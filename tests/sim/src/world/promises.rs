@@ -3,9 +3,9 @@
 //! When a node reports a record as visible, the record must be on the disk of every member that the node trusts and
 //! considers alive.
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::history::outcome::RequestId;
 use gossip_cdn_protocol::io::Reply;
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::{BlobId, Command, Input, Record};
 

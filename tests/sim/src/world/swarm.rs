@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::model::item::{KeyHash, first_key};
 use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Node, StoreError};

@@ -1,7 +1,7 @@
 //! Simulates payload transfers from one host's disk to another's.
 
+use gossip_cdn_protocol::calls::TransferId;
 use gossip_cdn_protocol::io::{Fetch, FetchError};
-use gossip_cdn_protocol::model::calls::TransferId;
 use gossip_cdn_protocol::placement::transfer::{Lane, MAX_RUNNING};
 use gossip_cdn_protocol::{ContentHash, Input, NodeId};
 use rand::RngExt;

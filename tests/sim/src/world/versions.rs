@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Barrier, Write};
-use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, VERSIONING, Versioning};

@@ -6,8 +6,8 @@ use super::super::*;
 use crate::history::epoch::MAX_VOTERS;
 use crate::history::memory::MemoryHistory;
 use crate::history::ordered::Batch;
-use crate::model::horizon::tests::horizon;
-use crate::model::record::tests::node;
+use crate::model::fixture::horizon;
+use crate::model::fixture::node;
 
 #[derive(Debug)]
 pub(super) enum Parcel {

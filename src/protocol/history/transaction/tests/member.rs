@@ -15,8 +15,8 @@ use crate::history::message::Channel;
 use crate::history::message::tests::message;
 use crate::history::replica::{self, HistoryPurpose, Network, Replica, World};
 use crate::history::rpc::{Ask, HistoryAnswer, HistoryCall, Known, Update, UpdateMe};
+use crate::model::fixture::node;
 use crate::model::ids::NodeId;
-use crate::model::record::tests::node;
 use crate::model::time::{Instant, Now, WallTime};
 
 /// A node that belongs to a history founded by another.

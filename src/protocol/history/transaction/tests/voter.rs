@@ -6,6 +6,7 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use super::super::*;
+use crate::calls::PeerCall;
 use crate::history::disk::{HistoryChange, Remembered};
 use crate::history::epoch::Epoch;
 use crate::history::message::tests::message;
@@ -13,9 +14,8 @@ use crate::history::message::{Body, Channel, Frontier, MAX_BODY, Message};
 use crate::history::ordered::{
     Ballot, Batch, ELECTION_TIMEOUT, Entry, MAX_ELECTION_TIMEOUT, Ordered, OrderedEffect, PARTICIPATION, Step, TAKEOVER_SLOTS, Vote,
 };
-use crate::model::calls::PeerCall;
+use crate::model::fixture::node;
 use crate::model::ids::NodeId;
-use crate::model::record::tests::node;
 use crate::model::time::Instant;
 use crate::wire;
 

@@ -1,0 +1,91 @@
+//! Seals: the signatures with which writers protect their ordered writes from a guest that may vote.
+//!
+//! Such a guest can become the coordinator, which makes and signs the versions of all owners. So the node that has the
+//! client signs what the client asked for, and the version keeps that signature.
+//!
+//! 1. A guest can reorder and misjudge requests, but cannot invent a put or a delete of another owner.
+//! 2. A seal names the period of its request. So a guest cannot bring back a content that is two periods older than
+//!    the one that it would replace. Periods of different histories cannot be compared, and plain versions have none,
+//!    so the seal also names its time.
+
+use serde::{Deserialize, Serialize};
+
+use super::Credentials;
+use crate::ids::{BlobId, NodeId, PublicKey};
+use crate::member::Member;
+use crate::signing::Signature;
+use crate::time::WallTime;
+use crate::version::{Content, Version};
+
+/// The name of the seal in [`Version::more`].
+const SEAL: &str = "seal";
+/// A seal cannot replace a version from outside its history that is this many milliseconds younger. That is an hour,
+/// which leaves room for wrong clocks.
+const MAX_AGE: u64 = 3_600_000;
+const REQUESTED: &str = "gossip-cdn 2026 this node asks the history for this content";
+
+/// A node's signature of a request for an ordered write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seal {
+    /// The node.
+    pub writer: NodeId,
+    /// The period of the request.
+    pub period: u64,
+    /// When the node made it, by its clock.
+    pub made: WallTime,
+    /// Its signature of the history, the period, the time, the blob and the content.
+    pub signature: Signature,
+}
+
+impl Credentials {
+    /// Seals a request to the history whose origin is `history`.
+    pub fn seal(&self, history: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> Seal {
+        let signature = self.key.sign(&requested(self.node.network, history, (period, made), blob, content));
+        Seal { writer: NodeId::from_public_key(&self.node.first.0), period, made, signature }
+    }
+}
+
+impl Seal {
+    /// The seal that a version keeps, unchecked.
+    pub fn of(version: &Version) -> Option<Self> {
+        let mut parts = version.more.get(SEAL)?.split(' ');
+        Some(Self {
+            writer: parts.next()?.parse().ok()?,
+            period: parts.next()?.parse().ok()?,
+            made: WallTime(parts.next()?.parse().ok()?),
+            signature: parts.next()?.parse().ok()?,
+        })
+    }
+
+    /// Adds it to a version that is not signed yet.
+    pub fn attach(self, version: &mut Version) {
+        version.more.insert(SEAL.to_owned(), format!("{} {} {} {}", self.writer, self.period, self.made.0, self.signature));
+    }
+
+    /// Whether `writer` has made it for that content, with any of its keys.
+    pub fn holds(&self, network: PublicKey, writer: &Member, history: NodeId, blob: BlobId, content: &Content) -> bool {
+        let said = requested(network, history, (self.period, self.made), blob, content);
+        writer.id == self.writer && writer.keys().rev().any(|key| key.has_signed(&said, self.signature))
+    }
+
+    /// Whether its request to `history` was over when `held` was written, so that it must not replace that version.
+    pub fn is_older_than(&self, history: NodeId, held: &Version) -> bool {
+        if held.origin == history {
+            Self::of(held).is_some_and(|held| self.period.saturating_add(2) <= held.period)
+        } else {
+            held.origin.succeeds(history) || self.made.0.saturating_add(MAX_AGE) < held.stamp.wall().0
+        }
+    }
+}
+
+fn requested(network: PublicKey, history: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new_derive_key(REQUESTED);
+    hasher
+        .update(&network.0)
+        .update(history.0.as_bytes())
+        .update(&period.to_be_bytes())
+        .update(&made.0.to_be_bytes())
+        .update(blob.0.as_bytes());
+    // JSON can express all of its fields.
+    hasher.update(&serde_json::to_vec(content).unwrap_or_default()).finalize().into()
+}

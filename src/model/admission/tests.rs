@@ -1,0 +1,246 @@
+//! Tests of invitations, admission, key rotation and expulsion.
+
+use super::*;
+use crate::fixture::{node, payload, write};
+use crate::ids::{BlobId, Sha256Digest};
+use crate::member::MemberState;
+use crate::record::Record;
+use crate::version::{Content, Payload, Version};
+
+fn founder() -> OwnerKey {
+    OwnerKey::of_founder([1; 32])
+}
+
+fn network() -> PublicKey {
+    invitation(1).network
+}
+
+fn entrances() -> Vec<Entrance> {
+    vec![Entrance::new(node(1), "http://10.0.0.1:7701".into()), Entrance::new(node(2), "http://[::1]:1".into())]
+}
+
+fn invitation(nodes: u32) -> Invitation {
+    founder().invite([2; 32], WallTime(1000), nodes, entrances())
+}
+
+fn ada() -> Guest {
+    Guest { id: OwnerId(7), name: "ada".into(), votes: false }
+}
+
+fn for_ada() -> Invitation {
+    founder().invite_guest([3; 32], WallTime(1000), ada(), entrances()).unwrap()
+}
+
+fn key_of_ada() -> OwnerKey {
+    joined(20, &for_ada()).node.owner_key().unwrap()
+}
+
+fn joined(n: u8, invitation: &Invitation) -> Credentials {
+    let key = SecretKey::from([n; 32]);
+    Credentials { node: Enrolment::Invited(invitation.clone()).node_credentials(&key), key }
+}
+
+fn claim(of: &Credentials) -> Member {
+    let (key, address) = (of.node.first, "http://a:1".into());
+    of.sign_claim(Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None })
+}
+
+fn member(n: u8, invitation: &Invitation) -> Member {
+    claim(&joined(n, invitation))
+}
+
+fn joins(invitation: &Invitation, now: u64, known: &[Member]) -> Result<(), NotAdmitted> {
+    let known: Vec<&Proof> = known.iter().filter_map(|member| member.proof.as_deref()).collect();
+    joined(99, invitation).node.admission.joins(WallTime(now), &known)
+}
+
+#[test]
+fn every_kind_of_invitation_is_read_back_from_its_text_and_admits_the_node_that_accepts_it() {
+    assert!(invitation(1).to_string().len() < 250);
+    let of_ada = key_of_ada().invite([4; 32], WallTime(5), 1, entrances());
+    let kinds = [invitation(1), for_ada(), of_ada, founder().backup(entrances()), key_of_ada().backup(entrances())];
+    for (made, (owner, has_key)) in kinds.into_iter().zip([(0, false), (7, true), (7, false), (0, true), (7, true)]) {
+        assert_eq!(format!(" {made}\n").parse(), Ok(made.clone()));
+        let NodeCredentials { admission, first, .. } = joined(9, &made).node;
+        assert!(admission.admits(network(), first));
+        assert!(!admission.admits(network(), PublicKey([8; 32])), "another node");
+        assert!(!admission.admits(SecretKey::from([9; 32]).public(), first), "another network");
+        assert_eq!((admission.owner(), joined(9, &made).node.owner_key().is_some()), (OwnerId(owner), has_key));
+    }
+}
+
+#[test]
+fn a_node_with_its_owners_key_takes_the_entrances_of_an_invitation() {
+    let key = SecretKey::from([9; 32]);
+    let alone = Enrolment::Found(founder()).node_credentials(&key);
+    let renewed = alone.renewed(&key, Some(&Enrolment::Invited(founder().backup(entrances()))));
+    assert_eq!((renewed.owner_key(), renewed.admission, renewed.entrances), (alone.owner_key(), alone.admission, entrances()));
+}
+
+#[test]
+fn nobody_else_can_change_the_relays_of_a_member() {
+    let credentials = joined(9, &invitation(1));
+    let [one, other] = [1, 2].map(|key| NodeId::from_public_key(&[key; 32]));
+    let signed = credentials.sign_claim_with(claim(&credentials), vec![one]);
+    assert!(signed.is_proven(network(), None));
+    for relays in [vec![], vec![other], vec![one, other]] {
+        let mut forged = signed.clone();
+        forged.proof.as_mut().unwrap().relays = relays;
+        assert!(!forged.is_proven(network(), None) && !forged.is_proven(network(), Some(&signed)));
+    }
+}
+
+#[test]
+fn a_text_that_was_cut_or_changed_anywhere_is_no_invitation() {
+    let text = invitation(1).to_string();
+    for at in 0..text.len() {
+        let other = |(n, letter)| {
+            if n != at {
+                letter
+            } else if letter == 'A' {
+                'Q'
+            } else {
+                'A'
+            }
+        };
+        for broken in [text.chars().take(at).collect::<String>(), text.char_indices().map(other).collect()] {
+            assert_eq!(broken.parse::<Invitation>(), Err(InvitationError), "{broken}");
+        }
+    }
+}
+
+#[test]
+fn an_invitation_is_for_so_many_nodes_and_ends() {
+    let (two, backup) = (invitation(2), founder().backup(entrances()));
+    let others = [member(11, &two), member(12, &backup)];
+    assert_eq!(joins(&two, 1000, &others), Ok(()));
+    assert_eq!(joins(&two, 1001, &others), Err(NotAdmitted::Ended));
+    assert_eq!(joins(&two, 0, &[member(11, &two), member(12, &two)]), Err(NotAdmitted::Used));
+    assert_eq!(joins(&backup, u64::MAX, &others), Ok(()));
+}
+
+#[test]
+fn a_guest_comes_once_and_in_time_and_then_brings_its_own_nodes_but_no_guests() {
+    let first = [member(20, &for_ada())];
+    assert_eq!(joins(&for_ada(), 1000, &[]), Ok(()));
+    assert_eq!(joins(&for_ada(), 1001, &[]), Err(NotAdmitted::Ended));
+    assert_eq!(joins(&for_ada(), 0, &first), Err(NotAdmitted::Used));
+    assert_eq!(joins(&key_of_ada().invite([4; 32], WallTime(9000), 1, entrances()), 5000, &first), Ok(()));
+    assert_eq!(key_of_ada().invite_guest([5; 32], WallTime(9000), ada(), entrances()), None);
+}
+
+#[test]
+fn an_owner_expels_its_own_nodes_and_the_founder_everybody() {
+    let (ours, hers) = (member(11, &invitation(9)), member(20, &for_ada()));
+    let out = |by: OwnerKey, member: &Member, scope| member.expelled(by.expel(member, scope));
+    let holds = |by, member, scope| out(by, member, scope).is_proven(network(), Some(member));
+    assert!(holds(founder(), &ours, Scope::Node) && holds(founder(), &hers, Scope::Node) && holds(founder(), &hers, Scope::Owner));
+    assert!(holds(key_of_ada(), &hers, Scope::Node));
+    assert!(
+        !holds(key_of_ada(), &ours, Scope::Node) && !holds(key_of_ada(), &hers, Scope::Owner) && !holds(founder(), &ours, Scope::Owner)
+    );
+    assert!(!ours.expelled(founder().expel(&hers, Scope::Node)).is_proven(network(), None), "it was for another node");
+    let gone = out(founder(), &ours, Scope::Node);
+    assert_eq!(serde_json::from_str::<Member>(&serde_json::to_string(&gone).unwrap()).unwrap(), gone);
+    assert_eq!(joins(&invitation(9), 0, &[gone]), Err(NotAdmitted::Ended));
+    assert_eq!(joins(&key_of_ada().backup(entrances()), 0, &[out(founder(), &hers, Scope::Owner)]), Err(NotAdmitted::Expelled));
+}
+
+#[test]
+fn only_a_node_itself_says_where_it_is_in_which_incarnation_and_whose() {
+    let real = member(20, &for_ada());
+    let changes: [fn(&mut Member); 5] = [
+        |claim| claim.incarnation += 1,
+        |claim| claim.address.push('0'),
+        |claim| claim.proof = None,
+        |claim| claim.proof.as_mut().unwrap().admission = joined(20, &invitation(1)).node.admission,
+        |claim| claim.proof.as_mut().unwrap().admission.charter.as_mut().unwrap().guest.votes = true,
+    ];
+    assert!(real.is_proven(network(), None));
+    for change in changes {
+        let mut forged = real.clone();
+        change(&mut forged);
+        assert!(!forged.is_proven(network(), None) && !forged.is_proven(network(), Some(&real)), "{forged:?}");
+    }
+    assert!(!member(20, &invitation(1)).is_proven(network(), Some(&real)), "a node keeps its owner");
+}
+
+#[test]
+fn a_new_key_keeps_the_id_and_the_old_one_signs_no_more_claims() {
+    let (old, key) = (joined(11, &invitation(1)), SecretKey::from([12; 32]));
+    let new = Credentials { node: old.node.rotated(&old.key, key.public()).unwrap(), key };
+    assert_eq!(new.node.renewed(&new.key, Some(&Enrolment::Invited(invitation(1)))), new.node);
+    assert!(claim(&new).id == claim(&old).id && claim(&new).overrides(&claim(&old)));
+    assert!(claim(&new).is_proven(network(), Some(&claim(&old))) && !claim(&old).is_proven(network(), Some(&claim(&new))));
+    let usurper = Credentials { node: old.node.rotated(&new.key, new.key.public()).unwrap(), key: new.key };
+    assert!(!claim(&usurper).is_proven(network(), None));
+}
+
+#[test]
+fn the_signature_of_a_version_covers_all_of_it_and_its_guid() {
+    let (writer, blob) = (joined(11, &invitation(1)), BlobId::random(OwnerId::FOUNDER, [1; 16]));
+    let member = claim(&writer);
+    let mut real = write(&Record::default(), member.id, 5, payload(1));
+    assert!(!member.has_written(network(), blob, &real));
+    writer.sign_version(blob, &mut real);
+    assert!(member.has_written(network(), blob, &real));
+    assert!(!member.has_written(network(), BlobId::random(OwnerId::FOUNDER, [2; 16]), &real));
+    let other_digest = Payload { sha256: Sha256Digest([0; 32]), ..real.content.payload().unwrap().clone() };
+    for content in [Content::Tombstone, payload(2), Content::Payload(other_digest)] {
+        assert!(!member.has_written(network(), blob, &Version { content, ..real.clone() }));
+    }
+}
+
+#[test]
+fn an_invitation_that_was_used_too_often_is_noticed() {
+    for (invitation, found) in [(invitation(1), 2), (invitation(2), 0), (for_ada(), 2), (founder().backup(entrances()), 0)] {
+        assert_eq!(overbooked([member(11, &invitation), member(12, &invitation)].iter()).len(), found);
+    }
+}
+
+#[test]
+fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_guest() {
+    let entry = Enrolment::Invited(key_of_ada().invite([4; 32], WallTime(5), 1, entrances()));
+    let [first, second] = [20, 21].map(|n| joined(n, &for_ada()));
+    assert_eq!(second.node.renewed(&second.key, Some(&entry)), entry.node_credentials(&second.key));
+    assert_eq!(first.node.renewed(&first.key, Some(&entry)), first.node, "it keeps its owner's key");
+}
+
+#[test]
+fn a_seal_covers_the_network_the_writer_the_history_the_period_the_blob_and_the_content() {
+    let (writer, history) = (joined(11, &invitation(2)), node(50));
+    let [blob, other] = [1, 2].map(|n| BlobId::random(OwnerId::FOUNDER, [n; 16]));
+    let (seal, sealer, stranger) = (writer.seal(history, (3, WallTime(0)), blob, &payload(1)), claim(&writer), member(12, &invitation(2)));
+    assert!(seal.holds(network(), &sealer, history, blob, &payload(1)));
+    let forged = [
+        seal.holds(PublicKey([8; 32]), &sealer, history, blob, &payload(1)),
+        Seal { writer: stranger.id, ..seal }.holds(network(), &stranger, history, blob, &payload(1)),
+        Seal { writer: stranger.id, ..seal }.holds(network(), &sealer, history, blob, &payload(1)),
+        seal.holds(network(), &sealer, node(51), blob, &payload(1)),
+        Seal { period: 4, ..seal }.holds(network(), &sealer, history, blob, &payload(1)),
+        seal.holds(network(), &sealer, history, other, &payload(1)),
+        seal.holds(network(), &sealer, history, blob, &payload(2)),
+        seal.holds(network(), &sealer, history, blob, &Content::Tombstone),
+    ];
+    assert_eq!(forged, [false; 8]);
+}
+
+#[test]
+fn a_seal_outlasts_a_new_key_of_its_writer() {
+    let (old, key, blob) = (joined(11, &invitation(1)), SecretKey::from([12; 32]), BlobId::random(OwnerId::FOUNDER, [1; 16]));
+    let new = Credentials { node: old.node.rotated(&old.key, key.public()).unwrap(), key };
+    for sealer in [&old, &new] {
+        assert!(sealer.seal(node(50), (3, WallTime(0)), blob, &payload(1)).holds(network(), &claim(&new), node(50), blob, &payload(1)));
+    }
+}
+
+#[test]
+fn a_version_keeps_its_seal_and_outdates_the_requests_of_two_periods_before() {
+    let seal =
+        |period| joined(11, &invitation(1)).seal(node(50), (period, WallTime(0)), BlobId::random(OwnerId::FOUNDER, [1; 16]), &payload(1));
+    let mut version = write(&Record::default(), node(50), 5, payload(1));
+    assert_eq!((Seal::of(&version), seal(0).is_older_than(version.origin, &version)), (None, false));
+    seal(5).attach(&mut version);
+    assert_eq!(Seal::of(&version), Some(seal(5)));
+    assert_eq!([3, 4, 5, u64::MAX].map(|period| seal(period).is_older_than(version.origin, &version)), [true, false, false, false]);
+}

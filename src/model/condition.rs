@@ -1,0 +1,400 @@
+//! Describes a write: the change to a blob, its preconditions such as `If-Match`, and the one function that judges it.
+//!
+//! Preconditions are data, so that they can travel to the coordinator, which judges ordered writes.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{BlobId, ContentHash};
+use crate::object::edit::Edit;
+use crate::object::{TAG, UPLOAD};
+use crate::record::Record;
+use crate::stamp::Stamp;
+use crate::vector_clock::VectorClock;
+use crate::version::{Content, Payload, VersionId};
+
+/// What a write does to a blob.
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// Store these bytes. They are durable, or on their way to disk ahead of the record.
+    Put(Payload),
+    /// Delete the blob.
+    Delete,
+    /// Write the content of that live version again, over all others.
+    Restore(VersionId),
+    /// Change the versions of an object without new bytes.
+    Edit(Box<Edit>),
+}
+
+/// The text tells changes apart, and is part of the names of requests.
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Put(payload) => write!(f, "put {}", payload.hash),
+            Self::Delete => f.write_str("delete"),
+            Self::Restore(version) => write!(f, "restore {version}"),
+            Self::Edit(edit) => write!(f, "edit {:?}", edit.action),
+        }
+    }
+}
+
+/// An entity tag in a precondition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Tag {
+    /// The beginning of the hash ([`ContentHash::tag`]), which names a payload whatever its entity tag is.
+    Content([u8; 16]),
+    /// See [`Payload::entity_tag`].
+    S3(String),
+}
+
+/// One thing that must be true of a blob for a write to go ahead.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Precondition {
+    /// `If-Match: *`.
+    Exists,
+    /// `If-None-Match: *`: the blob is unknown or deleted.
+    Absent,
+    /// `If-Match`: the blob exists and has one of these tags.
+    HasTag(Vec<Tag>),
+    /// `If-None-Match`: the blob is absent, or has none of these tags.
+    LacksTag(Vec<Tag>),
+    /// The blob is absent, or has this many bytes.
+    Size(u64),
+    /// The blob is absent, or was written in this second since 1970.
+    ModifiedAt(u64),
+    /// `If-Unmodified-Since`: the blob is absent, or was written in this second since 1970 or earlier.
+    UnmodifiedSince(u64),
+    /// The record has exactly this clock, so nothing was written since it was read.
+    Clock(VectorClock),
+    /// That version is live.
+    HasVersion(VersionId),
+    /// The write replaces nothing but an equal payload. This is all that the create right allows, and it lets a client
+    /// repeat an upload whose answer was lost.
+    AbsentOrSame,
+    /// The bucket of that name has no objects.
+    BucketIsEmpty(String),
+    /// The blob's bucket has this incarnation, so it is not a later one of the same
+    /// name. The coordinator checks this in strong buckets, and answers [`Rejection::NoBucket`].
+    Incarnation(Stamp),
+    /// The winner has this stamp.
+    Unchanged(Stamp),
+    /// Always holds. A coordinator that does not know edits cannot parse this, so it does not mistake one for a delete.
+    KnowsEdits,
+}
+
+/// The preconditions of a write. The default accepts anything.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Condition(pub Vec<Precondition>);
+
+/// Why the state of a blob or its bucket forbids a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rejection {
+    /// A precondition does not hold. This is the winner's payload, if it has one.
+    Unexpected(Option<ContentHash>),
+    /// The blob to delete or restore was never written.
+    Unknown,
+    /// The blob to delete is deleted already, by that version.
+    Deleted(VersionId),
+    /// The version to restore is not live, or is a tombstone.
+    NoSuchVersion,
+    /// [`Precondition::AbsentOrSame`] does not hold.
+    Exists,
+    /// The bucket has no live settings.
+    NoBucket,
+    /// [`Precondition::BucketIsEmpty`] does not hold.
+    BucketNotEmpty,
+    /// The disks of a majority of the voters are at their reserve.
+    NoRoom,
+    /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
+    StampsExhausted,
+    /// So many nodes wrote this blob that its record would exceed [`crate::record::MAX_BYTES`].
+    HistoryTooLong,
+    /// A retention or a legal hold protects the version.
+    Locked,
+    /// The GUID is that of an archived version, which only an edit of its key may change.
+    Archived,
+    /// The object's metadata would exceed [`crate::object::MAX_HEADERS`].
+    MetadataTooLarge,
+    /// The coordinator belongs to a guest, which cannot sign the versions that it would have to derive from the request.
+    GuestCoordinates,
+}
+
+impl Payload {
+    /// Its entity tag at both APIs, without the quotation marks: the one that an S3 client's upload has given it, or
+    /// else `b3-` and the beginning of its hash. The hyphen tells clients that this is no MD5.
+    pub fn entity_tag(&self) -> String {
+        let noted = self.object.as_ref().and_then(|object| object.system_metadata.get(TAG));
+        noted.cloned().unwrap_or_else(|| format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag())))
+    }
+}
+
+impl Tag {
+    /// Whether it is a tag of that payload.
+    pub fn names(&self, payload: &Payload) -> bool {
+        match self {
+            Self::Content(tag) => *tag == payload.hash.tag(),
+            Self::S3(tag) => *tag == payload.entity_tag(),
+        }
+    }
+}
+
+impl Precondition {
+    fn check(&self, record: &Record, content: &Content) -> Result<(), Rejection> {
+        let live = record.winner().and_then(|winner| Some((winner.written().wall().0 / 1000, winner.content.payload()?)));
+        let has_tag = |tags: &[Tag]| live.is_some_and(|(_, payload)| tags.iter().any(|tag| tag.names(payload)));
+        let holds = match self {
+            Self::Exists => live.is_some(),
+            Self::Absent => live.is_none(),
+            Self::HasTag(tags) => has_tag(tags),
+            Self::LacksTag(tags) => !has_tag(tags),
+            Self::Size(size) => live.is_none_or(|(_, payload)| payload.size == *size),
+            Self::ModifiedAt(second) => live.is_none_or(|(written, _)| written == *second),
+            Self::UnmodifiedSince(second) => live.is_none_or(|(written, _)| written <= *second),
+            Self::Unchanged(stamp) => record.winner().is_some_and(|winner| winner.stamp == *stamp),
+            Self::Clock(clock) => *clock == record.join(),
+            Self::HasVersion(version) => return record.version(*version).map(drop).ok_or(Rejection::NoSuchVersion),
+            Self::AbsentOrSame => {
+                let is_same = |held| content.payload().is_some_and(|new| without_upload(held) == without_upload(new));
+                return if record.payloads().all(is_same) { Ok(()) } else { Err(Rejection::Exists) };
+            }
+            // The record does not tell: see `Condition::empty_bucket` and `Condition::fits_bucket`.
+            Self::BucketIsEmpty(_) | Self::Incarnation(_) | Self::KnowsEdits => true,
+        };
+        if holds { Ok(()) } else { Err(Rejection::Unexpected(record.winning_hash())) }
+    }
+}
+
+/// Each attempt of a client may be another multipart upload, and gets another version id.
+fn without_upload(payload: &Payload) -> Payload {
+    let mut payload = payload.clone();
+    if let Some(object) = payload.object.as_mut().map(Arc::make_mut) {
+        object.system_metadata.remove(UPLOAD);
+        object.forget_version();
+    }
+    payload
+}
+
+impl Condition {
+    /// Adds a precondition.
+    #[must_use]
+    pub fn and(mut self, precondition: Precondition) -> Self {
+        self.0.push(precondition);
+        self
+    }
+
+    /// Whether a client relies on it as a compare-and-swap, so that the write must be ordered in any bucket. The other
+    /// preconditions guard the node's own decisions, and are judged wherever the write is.
+    pub fn needs_order(&self) -> bool {
+        let is_own = |precondition: &Precondition| {
+            use Precondition as P;
+            matches!(precondition, P::Clock(_) | P::Unchanged(_) | P::AbsentOrSame | P::BucketIsEmpty(_) | P::Incarnation(_))
+        };
+        !self.0.iter().all(is_own)
+    }
+
+    /// The bucket that must be empty. The caller of [`Self::judge`] looks that up in the store.
+    pub fn empty_bucket(&self) -> Option<&str> {
+        self.0.iter().find_map(|precondition| if let Precondition::BucketIsEmpty(name) = precondition { Some(name.as_str()) } else { None })
+    }
+
+    /// Whether the write may go into a bucket of that incarnation.
+    pub fn fits_bucket(&self, incarnation: Stamp) -> bool {
+        !self.0.iter().any(|precondition| matches!(precondition, Precondition::Incarnation(wanted) if *wanted != incarnation))
+    }
+
+    /// Whether `blob`, whose record is `before`, may get that content. The preconditions are checked only if the write
+    /// could succeed otherwise (RFC 9110 section 13.2.1).
+    pub fn judge(&self, blob: BlobId, before: &Record, content: &Content) -> Result<(), Rejection> {
+        if *content == Content::Tombstone {
+            let winner = before.winner().ok_or(Rejection::Unknown)?;
+            // S3 clients cannot see a sibling behind a tombstone, so a delete is their only way to remove its bytes.
+            let has_bytes = if blob.is_of_key() { before.payloads().next().is_some() } else { winner.content.payload().is_some() };
+            if !has_bytes {
+                return Err(Rejection::Deleted(winner.id()));
+            }
+        }
+        self.check(before, content)
+    }
+
+    /// Checks only the preconditions, so that an upload can be refused before its bytes have arrived.
+    pub fn check(&self, before: &Record, content: &Content) -> Result<(), Rejection> {
+        self.0.iter().try_for_each(|precondition| precondition.check(before, content))
+    }
+
+    /// About how many bytes of JSON it takes; never too few.
+    pub fn weight(&self) -> usize {
+        let of_tag = |tag: &Tag| if let Tag::S3(text) = tag { 16 + 6 * text.len() } else { 96 };
+        let of_one = |precondition: &Precondition| match precondition {
+            Precondition::HasTag(tags) | Precondition::LacksTag(tags) => tags.iter().map(of_tag).sum(),
+            Precondition::Clock(clock) => 64 * clock.iter().len(),
+            Precondition::BucketIsEmpty(name) => 6 * name.len(),
+            Precondition::Exists
+            | Precondition::Absent
+            | Precondition::Size(_)
+            | Precondition::ModifiedAt(_)
+            | Precondition::UnmodifiedSince(_)
+            | Precondition::HasVersion(_)
+            | Precondition::Incarnation(_)
+            | Precondition::Unchanged(_)
+            | Precondition::KnowsEdits
+            | Precondition::AbsentOrSame => 0,
+        };
+        self.0.iter().map(|precondition| 80 + of_one(precondition)).sum()
+    }
+}
+
+impl Change {
+    /// The content that it gives a blob whose record is `before`.
+    pub fn content(&self, before: &Record) -> Result<Content, Rejection> {
+        match self {
+            Self::Put(payload) => Ok(Content::Payload(payload.clone())),
+            Self::Delete => Ok(Content::Tombstone),
+            Self::Edit(edit) => edit.annotated(before.winner().ok_or(Rejection::Unknown)?).map(Content::Payload),
+            Self::Restore(version) => {
+                before.winner().ok_or(Rejection::Unknown)?;
+                let source = before.version(*version).and_then(|version| version.content.payload());
+                Ok(Content::Payload(source.ok_or(Rejection::NoSuchVersion)?.clone()))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{node, payload, write};
+    use crate::object::Object;
+    use crate::owner::OwnerId;
+    use crate::stamp::Stamp;
+    use crate::time::WallTime;
+
+    /// The second in which the versions are written.
+    const SECOND: u64 = 100;
+
+    fn key() -> BlobId {
+        BlobId::of_key(OwnerId::FOUNDER, "app", "key")
+    }
+
+    fn over(before: &Record, content: Content) -> Record {
+        Record::from(vec![write(before, node(1), Stamp::at(WallTime(SECOND * 1000 + 999)).0, content)])
+    }
+
+    /// An object with one entry of system metadata.
+    fn noting(name: &str, value: &str) -> Content {
+        let object = Object { system_metadata: [(name.to_owned(), value.to_owned())].into(), ..Object::new("app", "key") };
+        Content::Payload(Payload { object: Some(Arc::new(object)), ..payload(1).payload().unwrap().clone() })
+    }
+
+    fn judge(precondition: Precondition, before: &Record, content: &Content) -> Result<(), Rejection> {
+        Condition::default().and(precondition).judge(key(), before, content)
+    }
+
+    #[test]
+    fn each_precondition_judges_an_unknown_a_live_and_a_deleted_blob() {
+        let live = over(&Record::default(), payload(1));
+        let records = [Record::default(), live.clone(), over(&live, Content::Tombstone)];
+        let [own, other] = [1, 2].map(|n| Tag::Content(ContentHash::of(&[n]).tag()));
+        for (precondition, holds) in [
+            (Precondition::Exists, [false, true, false]),
+            (Precondition::Absent, [true, false, true]),
+            (Precondition::HasTag(vec![other.clone(), own.clone()]), [false, true, false]),
+            (Precondition::HasTag(vec![other.clone()]), [false; 3]),
+            (Precondition::LacksTag(vec![other.clone(), own]), [true, false, true]),
+            (Precondition::LacksTag(vec![other]), [true; 3]),
+            (Precondition::Size(1), [true; 3]),
+            (Precondition::Size(2), [true, false, true]),
+            (Precondition::ModifiedAt(SECOND), [true; 3]),
+            (Precondition::ModifiedAt(SECOND + 1), [true, false, true]),
+            (Precondition::UnmodifiedSince(SECOND), [true; 3]),
+            (Precondition::UnmodifiedSince(SECOND - 1), [true, false, true]),
+            (Precondition::Clock(live.join()), [false, true, false]),
+        ] {
+            for (record, holds) in records.iter().zip(holds) {
+                let expected = if holds { Ok(()) } else { Err(Rejection::Unexpected(record.winning_hash())) };
+                assert_eq!(judge(precondition.clone(), record, &payload(9)), expected, "{precondition:?} of {record:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn all_preconditions_must_hold() {
+        let live = over(&Record::default(), payload(1));
+        let holds = |size| Condition(vec![Precondition::Exists, Precondition::Size(size)]).judge(key(), &live, &payload(2)).is_ok();
+        assert_eq!([1, 2].map(holds), [true, false]);
+    }
+
+    #[test]
+    fn an_s3_tag_is_the_noted_one_or_else_follows_from_the_bytes() {
+        let derived = format!("b3-{}", ContentHash::of(&[1]).tag().map(|byte| format!("{byte:02x}")).concat());
+        let has = |content: Content, tag: &str| {
+            judge(Precondition::HasTag(vec![Tag::S3(tag.into())]), &over(&Record::default(), content), &payload(9)).is_ok()
+        };
+        assert!(has(noting(TAG, "abc"), "abc") && has(payload(1), &derived));
+        assert!(!has(noting(TAG, "abc"), &derived) && !has(payload(1), "abc"));
+    }
+
+    #[test]
+    fn a_write_that_may_only_create_replaces_nothing_but_its_own_earlier_attempt() {
+        let first = over(&Record::default(), noting(UPLOAD, "one"));
+        let create = |before: &Record, content| judge(Precondition::AbsentOrSame, before, &content);
+        assert_eq!(create(&first, noting(UPLOAD, "another")), Ok(()));
+        assert_eq!(create(&over(&first, Content::Tombstone), payload(2)), Ok(()));
+        for content in [noting(TAG, "one"), payload(2), Content::Tombstone] {
+            assert_eq!(create(&first, content), Err(Rejection::Exists));
+        }
+    }
+
+    #[test]
+    fn a_delete_of_nothing_is_rejected_before_its_preconditions_are_checked() {
+        let deleted = over(&over(&Record::default(), payload(1)), Content::Tombstone);
+        let delete = |before: &Record| judge(Precondition::Exists, before, &Content::Tombstone);
+        assert_eq!(delete(&Record::default()), Err(Rejection::Unknown));
+        assert_eq!(delete(&deleted), Err(Rejection::Deleted(deleted.winner().unwrap().id())));
+    }
+
+    #[test]
+    fn a_sibling_behind_a_tombstone_can_be_deleted_only_under_a_key() {
+        let mut record = over(&Record::default(), Content::Tombstone);
+        record.insert(write(&Record::default(), node(2), 1, payload(1)));
+        let delete = |blob| Condition::default().judge(blob, &record, &Content::Tombstone).is_ok();
+        assert_eq!([key(), BlobId::random(OwnerId::FOUNDER, [0; 16])].map(delete), [true, false]);
+    }
+
+    #[test]
+    fn only_a_live_version_with_a_payload_can_be_restored() {
+        let first = over(&Record::default(), payload(1));
+        let deleted = over(&first, Content::Tombstone);
+        let [old, tombstone] = [&first, &deleted].map(|record| record.winner().unwrap().id());
+        assert_eq!(Change::Restore(old).content(&first), Ok(payload(1)));
+        assert_eq!(Change::Restore(old).content(&Record::default()), Err(Rejection::Unknown));
+        assert_eq!([old, tombstone].map(|id| Change::Restore(id).content(&deleted).err()), [Some(Rejection::NoSuchVersion); 2]);
+        let guarded = |record| judge(Precondition::HasVersion(old), record, &payload(1));
+        assert_eq!([&first, &deleted].map(guarded), [Ok(()), Err(Rejection::NoSuchVersion)]);
+    }
+
+    #[test]
+    fn only_the_precondition_of_a_client_needs_an_order() {
+        let own = vec![Precondition::Clock(VectorClock::default()), Precondition::AbsentOrSame, Precondition::BucketIsEmpty("app".into())];
+        assert_eq!((Condition(own.clone()).needs_order(), Condition(own.clone()).empty_bucket()), (false, Some("app")));
+        assert!(Condition(own).and(Precondition::Absent).needs_order() && !Condition::default().needs_order());
+    }
+
+    #[test]
+    fn the_weight_is_never_below_the_length_in_json() {
+        let record = over(&Record::default(), payload(1));
+        for precondition in [
+            Precondition::HasTag(vec![Tag::Content([255; 16]), Tag::S3("\u{1}".repeat(50))]),
+            Precondition::Clock((0..20).map(|n| (node(n), Stamp(u64::MAX))).collect()),
+            Precondition::HasVersion(record.winner().unwrap().id()),
+            Precondition::UnmodifiedSince(u64::MAX),
+        ] {
+            let condition = Condition(vec![precondition; 3]);
+            assert!(condition.weight() >= serde_json::to_vec(&condition).unwrap().len(), "{condition:?}");
+        }
+    }
+}

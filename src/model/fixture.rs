@@ -1,0 +1,49 @@
+//! Small, fixed values for the unit tests of this crate and of the crates above it.
+
+use crate::horizon::Horizon;
+use crate::ids::{ContentHash, NodeId, Sha256Digest};
+use crate::record::Record;
+use crate::sketch::{Sketch, SketchHasher};
+use crate::stamp::Stamp;
+use crate::time::WallTime;
+use crate::version::{Content, Payload, Version};
+
+/// The id of node number `n`.
+pub fn node(n: u8) -> NodeId {
+    NodeId::from_public_key(&[n; 32])
+}
+
+/// A text file whose only byte is `n`.
+pub fn payload(n: u8) -> Content {
+    Content::Payload(Payload {
+        hash: ContentHash::of(&[n]),
+        sha256: Sha256Digest([n; 32]),
+        size: 1,
+        media_type: "text/plain".into(),
+        file_name: None,
+        object: None,
+        is_public: false,
+    })
+}
+
+/// A write by `origin` that has seen `record`.
+pub fn write(record: &Record, origin: NodeId, at_least: u64, content: Content) -> Version {
+    let mut clock = record.join();
+    let stamp = Stamp(at_least.max(clock.greatest().0 + 1));
+    clock.include(origin, stamp);
+    Version { stamp, origin, content, clock, more: Default::default() }
+}
+
+/// The horizon of a clock that was never set.
+pub fn horizon() -> Horizon {
+    Horizon::at(WallTime(0))
+}
+
+/// A sketch of `items` with `length` cells.
+pub fn sketch(length: usize, items: impl IntoIterator<Item = u128>) -> Sketch {
+    let mut sketch = Sketch::new(SketchHasher::new("test"), length);
+    for item in items {
+        sketch.insert(item);
+    }
+    sketch
+}

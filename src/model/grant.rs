@@ -1,0 +1,147 @@
+//! Access keys: the credentials that the nodes of a closed network issue to clients.
+//!
+//! 1. A key has an id, a secret and a [`scope`], which lists what the key may do and in which buckets.
+//! 2. The nodes of one owner replicate their keys in the [`ledger`], so a key works on all of these nodes. The ledger
+//!    includes the secrets, because a node needs the secret to verify an S3 signature.
+//! 3. A key is valid until it expires or is revoked. It also becomes invalid when any node of its owner is expelled,
+//!    because that node knows the secret.
+//! 4. A key can create a shared [`link`], which opens one blob or folder without a key.
+
+pub mod ledger;
+pub mod link;
+pub mod scope;
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use self::scope::KeyScope;
+use crate::ids::{NameError, NodeId};
+use crate::text_serde;
+use crate::time::WallTime;
+
+/// The expiry time of a key that is valid until it is revoked.
+pub const NEVER: WallTime = WallTime(u64::MAX);
+/// The maximum length of a key's name, and of its secret, in bytes.
+pub const MAX_NAME: usize = 64;
+/// The prefix by which the id of an issued key is recognised.
+const ID_PREFIX: &str = "GCDN";
+
+/// The id of an issued key or of a shared link. It is not secret. Its text is `GCDN` and 16 hexadecimal digits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KeyId(pub u64);
+
+/// A key that a node has issued. None of its fields ever changes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IssuedKey {
+    /// The id, which S3 calls the access key id.
+    pub id: KeyId,
+    /// The secret.
+    pub secret: Secret,
+    /// What the key is for: see [`is_key_name`].
+    pub name: String,
+    /// What the key may do.
+    pub scope: KeyScope,
+    /// When the key expires, or [`NEVER`].
+    pub until: WallTime,
+    /// How many bytes the key may upload in total; `None` for no limit.
+    pub bytes: Option<u64>,
+    /// The node that issued the key.
+    pub issuer: NodeId,
+    /// How many nodes of the owner had been expelled when the key was issued. The next expulsion invalidates the key.
+    pub expulsions: usize,
+}
+
+/// The secret of a key. `Debug` hides it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Secret(String);
+
+/// Why a key or a shared link is not valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Invalid {
+    /// The id is unknown, or the secret or signature is wrong.
+    Unknown,
+    /// The link was not signed by a node of this node's owner.
+    Foreign,
+    /// It expired at that time.
+    Expired(WallTime),
+    /// It was revoked.
+    Revoked,
+    /// A node that knew the secret, or that signed the link, was expelled.
+    Exposed,
+}
+
+/// Whether a key may have this name: at most [`MAX_NAME`] bytes, without control characters.
+pub fn is_key_name(name: &str) -> bool {
+    name.len() <= MAX_NAME && !name.contains(char::is_control)
+}
+
+impl IssuedKey {
+    /// Whether the name and the secret are within their limits.
+    pub fn is_well_formed(&self) -> bool {
+        is_key_name(&self.name) && self.secret.0.len() <= MAX_NAME && self.secret.0.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    }
+}
+
+impl Secret {
+    /// Wraps a secret.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
+    }
+
+    /// The secret itself.
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+
+    /// Compares in constant time. Comparing hashes also hides the length of the secret.
+    pub fn matches(&self, given: &str) -> bool {
+        blake3::hash(given.as_bytes()) == blake3::hash(self.0.as_bytes())
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+impl fmt::Display for KeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{ID_PREFIX}{:016X}", self.0)
+    }
+}
+
+impl FromStr for KeyId {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let is_canonical = |digits: &&str| digits.len() == 16 && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
+        let id = text.strip_prefix(ID_PREFIX).filter(is_canonical).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        id.map(Self).ok_or_else(|| NameError::new(text, "the id of an issued key, such as GCDN5F0A9FA17C1C8D6E"))
+    }
+}
+
+text_serde!(KeyId);
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    pub(super) fn key(id: u64, until: u64) -> IssuedKey {
+        let (secret, scope) = (Secret::new("secret"), KeyScope::parse(["read,write"]).unwrap());
+        let (id, issuer) = (KeyId(id), NodeId(Uuid::max()));
+        IssuedKey { id, secret, name: String::new(), scope, until: WallTime(until), bytes: Some(100), issuer, expulsions: 0 }
+    }
+
+    #[test]
+    fn an_id_has_one_spelling() {
+        assert_eq!("GCDN00000000000000AB".parse(), Ok(KeyId(0xab)));
+        for other in ["GCDN00000000000000ab", "GCDN+0000000000000AB", "GCDNAB", "00000000000000AB", "admin"] {
+            assert!(other.parse::<KeyId>().is_err(), "{other}");
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! The ledger: the replicated list of one owner's access keys, and of the keys and shared links that were revoked.
+//!
+//! 1. The ledger is a CRDT, so merges give the same result in any order. A revocation is permanent, and each node's
+//!    count of uploaded bytes only grows.
+//! 2. Revoking a key deletes it, including its secret. Only its id and expiry time remain.
+//! 3. Both lists have a maximum length. When a list is full, the entries that expire first are dropped. This rule does
+//!    not use the current time, so a wrong clock loses nothing.
+//! 4. Dropping a revocation never makes a key or link valid again. Once the list of revocations is full, everything
+//!    that expires before all listed revocations counts as revoked.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::link::{CREATOR_BITS, LINK_BIT};
+use super::{Invalid, IssuedKey, KeyId, NEVER};
+use crate::error::StoreError;
+use crate::ids::NodeId;
+use crate::item::first_eight;
+use crate::time::WallTime;
+
+/// The maximum number of unexpired keys that a node will issue.
+pub const MAX_CURRENT: usize = 1000;
+/// The maximum number of keys kept. The margin over [`MAX_CURRENT`] is for keys that nodes issue concurrently.
+pub const MAX_KEPT: usize = 1024;
+/// The maximum number of revocations kept.
+pub const MAX_REVOKED: usize = 4096;
+/// With this many unexpired revocations, a node issues no more keys. There is still room to revoke every existing key.
+pub const MAX_REVOKED_TO_ISSUE: usize = 3000;
+/// With this many unexpired revocations of links, a node revokes no more links. So links cannot fill the list.
+pub const MAX_REVOKED_LINKS: usize = 1000;
+/// The maximum number of one key's links that can be revoked without the admin right. That right is also required once
+/// half of [`MAX_REVOKED_LINKS`] is reached.
+pub const MAX_REVOKED_BY_CREATOR: usize = 100;
+/// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one message.
+pub const MAX_COUNTING: usize = 48;
+/// No well-formed ledger takes more bytes as JSON. It must fit into one call between nodes.
+pub const MAX_SIZE: usize = (4 << 20) - 1024;
+
+/// A key, and how much it has uploaded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LedgerEntry {
+    /// The key.
+    pub key: IssuedKey,
+    /// The bytes that each node has accepted, if the key has an upload limit; at most [`MAX_COUNTING`] nodes.
+    pub used: BTreeMap<NodeId, u64>,
+}
+
+/// A change that a client makes to the ledger.
+#[derive(Debug, Clone)]
+pub enum LedgerChange {
+    /// Add a new key.
+    Issue(Box<IssuedKey>),
+    /// Revoke a key.
+    RevokeKey(KeyId),
+    /// Revoke the alias of a replaced admin key or root key, and so all its links. This is never refused.
+    RevokeAlias(KeyId),
+    /// Revoke a shared link.
+    RevokeLink {
+        /// The id of the link.
+        id: KeyId,
+        /// When the link expires.
+        until: WallTime,
+        /// Whether the client has the admin right.
+        is_admin: bool,
+    },
+    /// Count bytes that a key has uploaded to this node.
+    Charge(KeyId, u64),
+}
+
+/// Why the ledger was not changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LedgerError {
+    /// [`MAX_CURRENT`] or [`MAX_REVOKED_TO_ISSUE`] is reached.
+    TooManyKeys,
+    /// [`MAX_REVOKED_LINKS`] or [`MAX_REVOKED_BY_CREATOR`] is reached.
+    TooManyLinks,
+    /// The ledger has no such key.
+    Unknown,
+    /// The key may upload only this many more bytes.
+    Spent(u64),
+    /// [`MAX_COUNTING`] other nodes count bytes for the key.
+    TooManyNodes,
+    /// The disk failed.
+    Store(StoreError),
+}
+
+/// The keys and revocations of one owner, as one node knows them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    /// At most [`MAX_KEPT`] keys, none of them revoked.
+    keys: BTreeMap<KeyId, LedgerEntry>,
+    /// At most [`MAX_REVOKED`] ids of keys and links, each with its expiry time.
+    revoked: BTreeMap<KeyId, WallTime>,
+}
+
+impl LedgerEntry {
+    /// The bytes that the key has uploaded to all nodes.
+    pub fn used_bytes(&self) -> u64 {
+        self.used.values().copied().fold(0, u64::saturating_add)
+    }
+
+    /// How many more bytes the key may upload; `None` if it has no limit.
+    pub fn bytes_left(&self) -> Option<u64> {
+        Some(self.key.bytes?.saturating_sub(self.used_bytes()))
+    }
+
+    fn merge(&mut self, other: Self) {
+        // Two keys have the same id only if a node misbehaves. All nodes must still choose the same one.
+        if other.key > self.key {
+            self.key = other.key;
+        }
+        for (node, bytes) in other.used {
+            let held = self.used.entry(node).or_default();
+            *held = bytes.max(*held);
+        }
+        while self.used.len() > MAX_COUNTING {
+            self.used.pop_last();
+        }
+    }
+}
+
+impl Ledger {
+    /// All keys that are not revoked, in the order of their ids.
+    pub fn entries(&self) -> impl Iterator<Item = &LedgerEntry> {
+        self.keys.values()
+    }
+
+    /// The entry of a key, whether or not the key has expired.
+    pub fn entry(&self, id: KeyId) -> Result<&LedgerEntry, Invalid> {
+        self.keys.get(&id).ok_or_else(|| if self.revoked.contains_key(&id) { Invalid::Revoked } else { Invalid::Unknown })
+    }
+
+    /// Whether the key or link with this id and expiry time is revoked.
+    pub fn is_revoked(&self, id: KeyId, until: WallTime) -> bool {
+        let may_be_dropped = || self.revoked.len() == MAX_REVOKED && self.revoked.iter().all(|(other, end)| (*end, *other) > (until, id));
+        self.revoked.contains_key(&id) || may_be_dropped()
+    }
+
+    /// Whether a ledger from another node is within all limits.
+    pub fn is_well_formed(&self) -> bool {
+        let is_valid =
+            |(id, entry): (&KeyId, &LedgerEntry)| *id == entry.key.id && entry.key.is_well_formed() && entry.used.len() <= MAX_COUNTING;
+        self.keys.len() <= MAX_KEPT && self.revoked.len() <= MAX_REVOKED && self.keys.iter().all(is_valid)
+    }
+
+    /// A number that is equal for equal ledgers; `None` for an empty ledger.
+    pub fn fingerprint(&self) -> Option<u64> {
+        let json = (*self != Self::default()).then(|| serde_json::to_vec(self).expect("the keys of both maps serialise as strings"))?;
+        Some(first_eight(&blake3::hash(&json)))
+    }
+
+    /// Removes the keys for which `keep` returns false, without revoking them.
+    pub fn retain(&mut self, keep: impl Fn(&IssuedKey) -> bool) {
+        self.keys.retain(|_, entry| keep(&entry.key));
+    }
+
+    /// Merges another ledger into this one.
+    pub fn merge(&mut self, other: Self) {
+        for (id, until) in other.revoked {
+            let held = self.revoked.entry(id).or_default();
+            *held = until.max(*held);
+        }
+        for (id, entry) in other.keys {
+            self.keys.entry(id).or_insert_with(|| entry.clone()).merge(entry);
+        }
+        self.trim();
+    }
+
+    /// Makes a change on the node `me`. An error leaves the ledger unchanged.
+    pub fn apply(&mut self, change: LedgerChange, me: NodeId, now: WallTime) -> Result<(), LedgerError> {
+        let revoked = || self.revoked.iter().filter(|(_, until)| **until > now);
+        match change {
+            LedgerChange::Issue(key) => {
+                if self.entries().filter(|entry| entry.key.until > now).count() >= MAX_CURRENT || revoked().count() >= MAX_REVOKED_TO_ISSUE
+                {
+                    return Err(LedgerError::TooManyKeys);
+                }
+                self.keys.insert(key.id, LedgerEntry { key: *key, used: BTreeMap::new() });
+            }
+            LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink { id, .. } if self.revoked.contains_key(&id) => {}
+            LedgerChange::RevokeKey(id) => {
+                self.revoked.insert(id, self.keys.get(&id).ok_or(LedgerError::Unknown)?.key.until);
+            }
+            LedgerChange::RevokeLink { id, until, is_admin } => {
+                let links = || revoked().filter(|(other, _)| other.0 & LINK_BIT != 0);
+                let of_creator = links().filter(|(other, _)| (other.0 ^ id.0) & CREATOR_BITS == 0).count();
+                let is_over_share = links().count() >= MAX_REVOKED_LINKS / 2 || of_creator >= MAX_REVOKED_BY_CREATOR;
+                if links().count() >= MAX_REVOKED_LINKS || is_over_share && !is_admin {
+                    return Err(LedgerError::TooManyLinks);
+                }
+                self.revoked.insert(id, until);
+            }
+            LedgerChange::RevokeAlias(id) => {
+                self.revoked.insert(id, NEVER);
+            }
+            LedgerChange::Charge(id, bytes) => return self.charge(id, me, bytes),
+        }
+        self.trim();
+        Ok(())
+    }
+
+    fn charge(&mut self, id: KeyId, me: NodeId, bytes: u64) -> Result<(), LedgerError> {
+        let entry = self.keys.get_mut(&id).ok_or(LedgerError::Unknown)?;
+        if let Some(left) = entry.bytes_left().filter(|left| *left < bytes) {
+            return Err(LedgerError::Spent(left));
+        }
+        if entry.used.len() >= MAX_COUNTING && !entry.used.contains_key(&me) {
+            return Err(LedgerError::TooManyNodes);
+        }
+        let used = entry.used.entry(me).or_default();
+        *used = used.saturating_add(bytes);
+        Ok(())
+    }
+
+    /// Deletes revoked keys, and cuts both lists to their maximum lengths.
+    fn trim(&mut self) {
+        keep_latest(&mut self.revoked, MAX_REVOKED, |until| *until);
+        let mut keys = std::mem::take(&mut self.keys);
+        keys.retain(|id, entry| !self.is_revoked(*id, entry.key.until));
+        keep_latest(&mut keys, MAX_KEPT, |entry| entry.key.until);
+        self.keys = keys;
+    }
+}
+
+/// Keeps the `most` entries that expire last.
+fn keep_latest<T>(entries: &mut BTreeMap<KeyId, T>, most: usize, until: impl Fn(&T) -> WallTime) {
+    let mut ranks: Vec<_> = entries.iter().map(|(id, entry)| (until(entry), *id)).collect();
+    ranks.sort_unstable();
+    for (_, id) in ranks.iter().rev().skip(most) {
+        entries.remove(id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::grant::scope::{KeyScope, MAX_PERMISSIONS, MAX_SCOPE};
+    use crate::grant::tests::key;
+    use crate::grant::{MAX_NAME, Secret};
+
+    const NOW: WallTime = WallTime(0);
+
+    fn node(number: usize) -> NodeId {
+        NodeId(Uuid::from_u128(number as u128))
+    }
+
+    fn of_keys(keys: impl IntoIterator<Item = IssuedKey>) -> Ledger {
+        Ledger { keys: keys.into_iter().map(|key| (key.id, LedgerEntry { key, used: BTreeMap::new() })).collect(), ..Ledger::default() }
+    }
+
+    fn of_revocations(ids: std::ops::Range<usize>, until: u64) -> Ledger {
+        Ledger { revoked: ids.map(|id| (KeyId(id as u64), WallTime(until))).collect(), ..Ledger::default() }
+    }
+
+    fn merged<const N: usize>(ledgers: [&Ledger; N]) -> Ledger {
+        let mut sum = Ledger::default();
+        ledgers.into_iter().for_each(|ledger| sum.merge(ledger.clone()));
+        sum
+    }
+
+    fn ledger() -> impl Strategy<Value = Ledger> {
+        let used = prop::collection::btree_map((0..2 * MAX_COUNTING).prop_map(node), 0..9_u64, 0..MAX_COUNTING);
+        let entry =
+            (0..4_u64, "a?", used).prop_map(|(id, name, used)| (KeyId(id), LedgerEntry { key: IssuedKey { name, ..key(id, 9) }, used }));
+        let revoked = prop::collection::btree_map((0..4_u64).prop_map(KeyId), (0..9_u64).prop_map(WallTime), 0..2);
+        (prop::collection::vec(entry, 0..4), revoked).prop_map(|(keys, revoked)| Ledger { keys: keys.into_iter().collect(), revoked })
+    }
+
+    proptest! {
+        #[test]
+        fn ledgers_merge_alike_in_any_order_and_any_number_of_times(a in ledger(), b in ledger(), c in ledger()) {
+            prop_assert_eq!(merged([&c, &merged([&b, &a]), &b]), merged([&a, &b, &c]));
+        }
+    }
+
+    #[test]
+    fn a_revoked_key_stays_revoked_even_after_its_revocation_is_dropped() {
+        let stale = of_keys([key(0, 5)]);
+        let mut ledger = stale.clone();
+        assert_eq!(ledger.apply(LedgerChange::RevokeKey(KeyId(0)), node(0), NOW), Ok(()));
+        assert_eq!(merged([&ledger, &stale]).entry(KeyId(0)), Err(Invalid::Revoked));
+        ledger.merge(of_revocations(1..MAX_REVOKED + 1, 9));
+        assert_eq!(merged([&ledger, &stale]).entry(KeyId(0)), Err(Invalid::Unknown));
+        assert!(ledger.is_revoked(KeyId(0), WallTime(5)) && !ledger.is_revoked(KeyId(0), WallTime(10)));
+    }
+
+    #[test]
+    fn a_full_ledger_issues_a_key_once_another_has_expired_or_was_revoked() {
+        let full = of_keys((0..MAX_CURRENT as u64).map(|id| key(id, 9)));
+        let issue = |mut ledger: Ledger, now| ledger.apply(LedgerChange::Issue(Box::new(key(5000, 20))), node(0), WallTime(now));
+        assert_eq!((issue(full.clone(), 0), issue(full.clone(), 9)), (Err(LedgerError::TooManyKeys), Ok(())));
+        assert_eq!(issue(merged([&full, &of_revocations(0..1, 9)]), 0), Ok(()));
+        assert_eq!(issue(of_revocations(0..MAX_REVOKED_TO_ISSUE, 9), 0), Err(LedgerError::TooManyKeys));
+    }
+
+    #[test]
+    fn revoked_links_leave_room_to_issue_and_revoke_keys() {
+        let mut ledger = Ledger::default();
+        let mut apply = |change| ledger.apply(change, node(0), NOW);
+        let link = |id: usize| LedgerChange::RevokeLink { id: KeyId(id as u64 | LINK_BIT), until: NEVER, is_admin: true };
+        assert!((0..MAX_REVOKED_LINKS).all(|id| apply(link(id)).is_ok()));
+        assert_eq!(apply(link(MAX_REVOKED_LINKS)), Err(LedgerError::TooManyLinks));
+        assert_eq!(apply(LedgerChange::RevokeAlias(KeyId(u64::MAX))), Ok(()));
+        assert_eq!((apply(LedgerChange::Issue(Box::new(key(1, 9)))), apply(LedgerChange::RevokeKey(KeyId(1)))), (Ok(()), Ok(())));
+    }
+
+    #[test]
+    fn one_key_cannot_use_up_the_revocations_of_other_keys_or_of_an_admin() {
+        let mut ledger = Ledger::default();
+        let mut revoked = |creator: u64, is_admin| {
+            let link = |n| LedgerChange::RevokeLink { id: KeyId(LINK_BIT | creator << 47 | n), until: NEVER, is_admin };
+            (0..150).take_while(|n| ledger.apply(link(*n), node(0), NOW).is_ok()).count()
+        };
+        assert_eq!([1, 2, 3, 4, 5, 6].map(|creator| revoked(creator, false)), [100, 100, 100, 100, 100, 0]);
+        assert_eq!(revoked(1, true), 150);
+    }
+
+    #[test]
+    fn the_bytes_of_all_nodes_add_up_to_the_limit() {
+        let mut ledger = of_keys([key(1, 9)]);
+        let mut charge = |at, bytes| ledger.apply(LedgerChange::Charge(KeyId(1), bytes), node(at), NOW);
+        assert!((0..MAX_COUNTING).all(|at| charge(at, 2).is_ok()));
+        assert_eq!(charge(MAX_COUNTING, 1), Err(LedgerError::TooManyNodes));
+        assert_eq!((charge(0, 5), charge(0, 4)), (Err(LedgerError::Spent(4)), Ok(())));
+    }
+
+    #[test]
+    fn the_largest_ledger_fits_into_one_message() {
+        let permission = format!("{:a<1$}/", "read:photos/", MAX_SCOPE / MAX_PERMISSIONS - 1);
+        let largest = IssuedKey {
+            secret: Secret::new("a".repeat(MAX_NAME)),
+            name: "\"".repeat(MAX_NAME),
+            scope: KeyScope::parse(vec![permission; MAX_PERMISSIONS]).unwrap(),
+            bytes: Some(u64::MAX),
+            expulsions: usize::MAX,
+            ..key(0, u64::MAX)
+        };
+        let mut ledger = of_keys((0..MAX_KEPT as u64).map(|id| IssuedKey { id: KeyId(id), ..largest.clone() }));
+        ledger.keys.values_mut().for_each(|entry| entry.used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect());
+        ledger.revoked = of_revocations(0..MAX_REVOKED, u64::MAX).revoked;
+        assert!(ledger.is_well_formed());
+        assert!(serde_json::to_vec(&ledger).unwrap().len() <= MAX_SIZE);
+    }
+}

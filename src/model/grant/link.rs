@@ -1,0 +1,172 @@
+//! Shared links: URLs that open one blob or folder without a key until they expire, like the presigned URLs of S3.
+//!
+//! 1. A link carries a token that a node has signed. No node stores the token. All nodes of the same owner can verify
+//!    it, so a new link works on all of them immediately.
+//! 2. The token contains the GUID of the shared blob or folder, which must match the rest of the URL.
+//! 3. The token names the key that created the link. The link stops working when that key does.
+//! 4. Each link also has an id, by which it can be revoked on its own.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use uuid::Uuid;
+
+use super::{Invalid, KeyId};
+use crate::ids::{BlobId, NodeId};
+use crate::item::first_eight;
+use crate::signing::{SecretKey, Signature};
+use crate::time::WallTime;
+
+/// The query parameter that carries the token.
+pub const PARAMETER: &str = "share";
+/// The bit that is clear in the id of an issued key. It is set in the id of a link, an admin key or a root key.
+pub const LINK_BIT: u64 = 1 << 63;
+/// The bits that the ids of all links from one key share, so that the ledger can count the revocations of each key.
+pub const CREATOR_BITS: u64 = 0xffff << 47;
+
+/// The key that created a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creator {
+    /// The admin key of the node that signed the link. The node revokes this id when the key is replaced.
+    AdminKey(KeyId),
+    /// The root key of the node that signed the link. The node revokes this id when the key is changed or removed.
+    RootKey(KeyId),
+    /// An issued key.
+    Issued(KeyId),
+}
+
+/// The signed contents of a link's token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LinkClaims {
+    /// The GUID of the shared blob, or of the shared folder's bucket and prefix.
+    pub target: BlobId,
+    /// When the link expires.
+    pub until: WallTime,
+    /// The key that created the link.
+    pub creator: Creator,
+    /// The node that signed the link.
+    pub signer: NodeId,
+    /// If the link opens a folder: the length of the folder's key prefix, in bytes.
+    pub folder: Option<u16>,
+    /// A random number, so that two links to the same blob can be revoked separately.
+    pub nonce: u32,
+}
+
+/// The token of a shared link. Its text is a secret, so it has no `Debug`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct SignedLink {
+    /// What the token claims.
+    pub claims: LinkClaims,
+    /// The signer's signature of [`LinkClaims::signed_bytes`].
+    pub signature: Signature,
+}
+
+impl Creator {
+    /// The id under which the key's revocation is recorded.
+    pub fn id(self) -> KeyId {
+        let (Self::AdminKey(id) | Self::RootKey(id) | Self::Issued(id)) = self;
+        id
+    }
+}
+
+impl LinkClaims {
+    /// Signs the link. `key` is the signer's.
+    pub fn sign(self, key: &SecretKey) -> SignedLink {
+        SignedLink { claims: self, signature: key.sign(&self.signed_bytes()) }
+    }
+
+    /// The bytes that the signature covers.
+    pub fn signed_bytes(&self) -> Vec<u8> {
+        [&b"gossip-cdn share 2"[..], &self.encode()].concat()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let kind = match self.creator {
+            Creator::AdminKey(_) => 0,
+            Creator::RootKey(_) => 1,
+            Creator::Issued(_) => 2,
+        };
+        let (creator, guids) = (self.creator.id().0, [self.signer.0.into_bytes(), self.target.0.into_bytes()]);
+        let (nonce, folder) = (self.nonce.to_be_bytes(), self.folder.unwrap_or(u16::MAX).to_be_bytes());
+        [&nonce[..], &self.until.0.to_be_bytes(), &[kind], &creator.to_be_bytes(), guids.as_flattened(), &folder].concat()
+    }
+}
+
+impl SignedLink {
+    /// The id by which the link is revoked. Its [`CREATOR_BITS`] come from the creator, and the rest is a hash.
+    pub fn id(&self) -> KeyId {
+        let hash = first_eight(&blake3::hash(&self.encode()));
+        KeyId(LINK_BIT | self.claims.creator.id().0 & CREATOR_BITS | hash & !CREATOR_BITS)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        [&self.claims.encode()[..], &self.signature.0].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (nonce, rest) = bytes.split_first_chunk()?;
+        let (until, rest) = rest.split_first_chunk()?;
+        let (kind, rest) = rest.split_first()?;
+        let (creator, rest) = rest.split_first_chunk()?;
+        let (signer, rest) = rest.split_first_chunk()?;
+        let (target, rest) = rest.split_first_chunk()?;
+        let (folder, signature) = rest.split_first_chunk()?;
+        let claims = LinkClaims {
+            target: BlobId(Uuid::from_bytes(*target)),
+            until: WallTime(u64::from_be_bytes(*until)),
+            creator: match (kind, KeyId(u64::from_be_bytes(*creator))) {
+                (0, id) => Creator::AdminKey(id),
+                (1, id) => Creator::RootKey(id),
+                (2, id) => Creator::Issued(id),
+                _ => return None,
+            },
+            signer: NodeId(Uuid::from_bytes(*signer)),
+            folder: Some(u16::from_be_bytes(*folder)).filter(|length| *length != u16::MAX),
+            nonce: u32::from_be_bytes(*nonce),
+        };
+        Some(Self { claims, signature: Signature(signature.try_into().ok()?) })
+    }
+}
+
+/// Parses a token, without checking its signature.
+impl FromStr for SignedLink {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| Self::decode(&bytes)).ok_or(Invalid::Unknown)
+    }
+}
+
+impl fmt::Display for SignedLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&URL_SAFE_NO_PAD.encode(self.encode()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_letter_of_a_token_can_be_changed() {
+        let key = SecretKey::from([1; 32]);
+        let verified = |text: &str| {
+            let token = text.parse::<SignedLink>().ok()?;
+            key.public().has_signed(&token.claims.signed_bytes(), token.signature).then_some(token.claims)
+        };
+        for creator in [Creator::AdminKey(KeyId(6)), Creator::Issued(KeyId(7))] {
+            let (target, signer) = (BlobId(Uuid::nil()), NodeId(Uuid::max()));
+            let claims = LinkClaims { target, until: WallTime(2), creator, signer, folder: Some(3), nonce: 4 };
+            let text = claims.sign(&key).to_string();
+            assert_eq!(verified(&text), Some(claims));
+            for at in 0..text.len() {
+                let mut other = text.clone().into_bytes();
+                other[at] = if other[at] == b'A' { b'B' } else { b'A' };
+                assert_eq!(verified(str::from_utf8(&other).unwrap()), None, "{at}");
+                assert_eq!(verified(text.split_at(at).0), None, "{at}");
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! The scope of an access key: which rights the key has, and in which buckets.
+//!
+//! A scope is a list of permissions. A request is allowed if any permission allows it; there are no deny rules.
+//!
+//! | permission | meaning |
+//! |---|---|
+//! | `read,write` | these rights on everything: all buckets, blobs outside buckets, and messages |
+//! | `read,create:backups` | these rights in the bucket `backups` |
+//! | `delete:backups/locks/` | this right on the objects in `backups` whose keys start with `locks/` |
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::NameError;
+use crate::object::is_bucket_name;
+use crate::text_serde;
+
+/// The maximum number of permissions in a scope.
+pub const MAX_PERMISSIONS: usize = 16;
+/// The maximum total length of a scope's permissions, in bytes. A full ledger must fit into one message.
+pub const MAX_SCOPE: usize = 512;
+
+/// A kind of action that a key may be allowed to perform.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Right {
+    /// Download, list and share. Includes [`Self::Metrics`].
+    Read,
+    /// Upload and replace. Includes [`Self::Create`].
+    Write,
+    /// Upload, but not replace.
+    Create,
+    /// Delete.
+    Delete,
+    /// Read the node's metrics.
+    Metrics,
+    /// Change settings, and manage members and keys. Includes all other rights.
+    Admin,
+    /// Remove versions for good, in a bucket with versioning, and end legal holds.
+    Destroy,
+}
+
+/// One or more rights, and the place where they apply.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Permission {
+    /// One bit for each [`Right`].
+    rights: u8,
+    /// A bucket and a key prefix, which may be empty; `None` for everything.
+    within: Option<(String, String)>,
+}
+
+/// The permissions of a key: between 1 and [`MAX_PERMISSIONS`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "Vec<Permission>")]
+pub struct KeyScope(Vec<Permission>);
+
+impl Right {
+    /// Every right.
+    pub const ALL: [Self; 7] = [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin, Self::Destroy];
+
+    /// The right's name in JSON and on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Create => "create",
+            Self::Delete => "delete",
+            Self::Metrics => "metrics",
+            Self::Admin => "admin",
+            Self::Destroy => "destroy",
+        }
+    }
+
+    fn bit(self) -> u8 {
+        1 << self as u8
+    }
+}
+
+impl Permission {
+    fn includes(&self, right: Right) -> bool {
+        let wider = match right {
+            Right::Create => Right::Write,
+            Right::Metrics => Right::Read,
+            Right::Read | Right::Write | Right::Delete | Right::Admin | Right::Destroy => right,
+        };
+        self.rights & (right.bit() | wider.bit() | Right::Admin.bit()) != 0
+    }
+}
+
+impl KeyScope {
+    /// Parses a list of permissions.
+    pub fn parse<T: AsRef<str>>(permissions: impl IntoIterator<Item = T>) -> Result<Self, NameError> {
+        permissions.into_iter().map(|text| text.as_ref().parse()).collect::<Result<Vec<Permission>, _>>()?.try_into()
+    }
+
+    /// The permissions.
+    pub fn permissions(&self) -> &[Permission] {
+        &self.0
+    }
+
+    /// The buckets that the permissions name.
+    pub fn buckets(&self) -> BTreeSet<&str> {
+        self.0.iter().filter_map(|permission| Some(permission.within.as_ref()?.0.as_str())).collect()
+    }
+
+    /// Whether the scope has the right on everything.
+    pub fn allows_everywhere(&self, right: Right) -> bool {
+        self.places(right).any(|place| place.is_none())
+    }
+
+    /// Whether the scope has the right on the object `key`, and so on every object whose key starts with `key`.
+    pub fn allows(&self, right: Right, bucket: &str, key: &str) -> bool {
+        self.places(right).any(|place| place.is_none_or(|(name, prefix)| name == bucket && key.starts_with(prefix)))
+    }
+
+    /// Whether the scope has the right on at least a part of the bucket.
+    pub fn allows_part_of(&self, right: Right, bucket: &str) -> bool {
+        self.places(right).any(|place| place.is_none_or(|(name, _)| name == bucket))
+    }
+
+    /// Whether the scope has the right in at least one place.
+    pub fn allows_anywhere(&self, right: Right) -> bool {
+        self.places(right).next().is_some()
+    }
+
+    fn places(&self, right: Right) -> impl Iterator<Item = Option<&(String, String)>> {
+        self.0.iter().filter(move |permission| permission.includes(right)).map(|permission| permission.within.as_ref())
+    }
+}
+
+impl TryFrom<Vec<Permission>> for KeyScope {
+    type Error = NameError;
+
+    fn try_from(permissions: Vec<Permission>) -> Result<Self, NameError> {
+        let texts: Vec<_> = permissions.iter().map(Permission::to_string).collect();
+        if (1..=MAX_PERMISSIONS).contains(&texts.len()) && texts.iter().map(String::len).sum::<usize>() <= MAX_SCOPE {
+            return Ok(Self(permissions));
+        }
+        Err(NameError::new(&texts.join(" "), "a list of 1 to 16 permissions with at most 512 bytes in total"))
+    }
+}
+
+impl FromStr for Permission {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let (names, place) = text.split_once(':').map_or((text, None), |(names, place)| (names, Some(place)));
+        let rights = names.split(',').try_fold(0, |rights, name| {
+            let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
+            right
+                .map(|right| rights | right.bit())
+                .ok_or_else(|| NameError::new(name, "a right: read, write, create, delete, destroy, metrics or admin"))
+        })?;
+        let Some(place) = place else { return Ok(Self { rights, within: None }) };
+        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+        let expected = if !is_bucket_name(bucket) {
+            "a permission with a valid bucket name, such as read,write:photos"
+        } else if prefix.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\' | '*')) {
+            "a permission with a literal prefix: wildcards, quotes, backslashes and control characters are not allowed"
+        } else if !prefix.is_empty() && !prefix.ends_with('/') {
+            // Otherwise `images` would also cover `images-private/`.
+            "a permission whose prefix ends in a slash, such as read:shop/images/"
+        } else if rights & Right::Metrics.bit() != 0 {
+            "a valid permission: the metrics right cannot be limited to a bucket"
+        } else if rights & Right::Admin.bit() != 0 && !prefix.is_empty() {
+            "a valid permission: the admin right cannot be limited to a prefix"
+        } else {
+            return Ok(Self { rights, within: Some((bucket.to_owned(), prefix.to_owned())) });
+        };
+        Err(NameError::new(text, expected))
+    }
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<_> = Right::ALL.into_iter().filter(|right| self.rights & right.bit() != 0).map(Right::name).collect();
+        f.write_str(&names.join(","))?;
+        match &self.within {
+            None => Ok(()),
+            Some((bucket, prefix)) if prefix.is_empty() => write!(f, ":{bucket}"),
+            Some((bucket, prefix)) => write!(f, ":{bucket}/{prefix}"),
+        }
+    }
+}
+
+text_serde!(Permission);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_right_includes_only_the_narrower_rights() {
+        let allowed = |text| {
+            let scope = KeyScope::parse([text]).unwrap();
+            Vec::from_iter(Right::ALL.into_iter().filter(|right| scope.allows_everywhere(*right)).map(Right::name)).join(",")
+        };
+        assert_eq!(
+            ["read", "write", "create", "delete", "metrics"].map(allowed),
+            ["read,metrics", "write,create", "create", "delete", "metrics"]
+        );
+        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy");
+        assert_eq!(allowed("admin:photos"), "");
+    }
+
+    #[test]
+    fn each_permission_applies_only_in_its_own_bucket_and_prefix() {
+        let scope = KeyScope::parse(["read,create:backups", "delete:backups/locks/"]).unwrap();
+        assert!(scope.allows(Right::Create, "backups", "data/1") && scope.allows(Right::Delete, "backups", "locks/1"));
+        for (bucket, key) in [("backups", "data/1"), ("backups", "locks"), ("backups", ""), ("backups-2", "locks/1")] {
+            assert!(!scope.allows(Right::Delete, bucket, key), "{bucket}/{key}");
+        }
+        assert!(scope.allows_part_of(Right::Delete, "backups") && !scope.allows_part_of(Right::Read, "backup"));
+    }
+
+    #[test]
+    fn a_permission_reads_back_and_a_doubtful_one_is_refused() {
+        for text in ["admin", "read,write:photos", "delete:backups/a b:c/"] {
+            assert_eq!(text.parse::<Permission>().unwrap().to_string(), text);
+        }
+        for text in
+            ["", "read,fly", "read:", "read:/a", "read:Photos", "read:photos/*", "metrics:photos", "admin:photos/a/", "read:photos/a"]
+        {
+            assert!(text.parse::<Permission>().is_err(), "{text}");
+        }
+        assert!(KeyScope::parse([""; 0]).is_err() && KeyScope::parse(["read"; MAX_PERMISSIONS + 1]).is_err());
+        assert!(KeyScope::parse([format!("read:photos/{}/", "a".repeat(MAX_SCOPE))]).is_err());
+    }
+}

@@ -1,0 +1,105 @@
+//! The ids under which histories appear in vector clocks, as the origins of ordered versions.
+//!
+//! A history that `recover` founds continues an earlier one, its **ancestor**, and has a greater **timeline** number,
+//! as in PostgreSQL. Its id shows both, so that a record can rank concurrent versions without knowing any history.
+//!
+//! | bytes | timeline 0 | a later timeline |
+//! |---|---|---|
+//! | 0 to 3 | `ff ff ff ff` | `ff ff ff fe` |
+//! | 4 and 5 | hash of the history | the timeline, big-endian |
+//! | 6 to 11 | hash of the history | the same bytes of the ancestor's id |
+//! | 12 to 15 | hash of the history | hash of the history |
+
+use uuid::Uuid;
+
+use super::{ContentHash, NodeId, PublicKey};
+
+const FIRST: [u8; 4] = [0xff; 4];
+const LATER: [u8; 4] = [0xff, 0xff, 0xff, 0xfe];
+
+impl NodeId {
+    /// The origin of the versions that a history of timeline 0 decides: a UUID of version 4, so that no key can have
+    /// it. It changes when the network is closed, because newcomers could not check the unsigned versions from before.
+    pub fn of_history(history: Uuid, network: Option<PublicKey>) -> Self {
+        let hash = ContentHash::of(&[&history.as_bytes()[..], &network.map_or([0; 32], |key| key.0)].concat());
+        let mut bytes = hash.tag();
+        bytes[..4].copy_from_slice(&FIRST);
+        Self(uuid::Builder::from_random_bytes(bytes).into_uuid())
+    }
+
+    /// The origin of the versions that a later timeline of `ancestor` decides.
+    pub fn of_timeline(history: Uuid, ancestor: Uuid, timeline: u16, network: Option<PublicKey>) -> Self {
+        let mut bytes = Self::of_history(ancestor, network).0.into_bytes();
+        bytes[..4].copy_from_slice(&LATER);
+        bytes[4..6].copy_from_slice(&timeline.to_be_bytes());
+        bytes[12..].copy_from_slice(&Self::of_history(history, network).0.as_bytes()[12..]);
+        Self(Uuid::from_bytes(bytes))
+    }
+
+    /// Whether it stands for a history, and not for a node.
+    pub fn is_history(self) -> bool {
+        self.timeline().is_some()
+    }
+
+    /// The timeline of the history that it stands for; `None` for a node.
+    pub fn timeline(self) -> Option<u16> {
+        match *self.0.as_bytes() {
+            _ if self.0.get_version_num() != 4 => None,
+            ref bytes if bytes.starts_with(&FIRST) => Some(0),
+            ref bytes @ [_, _, _, _, high, low, ..] if bytes.starts_with(&LATER) => Some(u16::from_be_bytes([high, low])),
+            _ => None,
+        }
+    }
+
+    /// Whether it stands for a later timeline of the same ancestor as `history` does.
+    pub fn succeeds(self, history: Self) -> bool {
+        history.is_history() && self.timeline() > history.timeline() && self.0.as_bytes()[6..12] == history.0.as_bytes()[6..12]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{node, payload, write};
+    use crate::record::Record;
+
+    fn first(history: u128) -> NodeId {
+        NodeId::of_history(Uuid::from_u128(history), None)
+    }
+
+    fn later(history: u128, ancestor: u128, timeline: u16) -> NodeId {
+        NodeId::of_timeline(Uuid::from_u128(history), Uuid::from_u128(ancestor), timeline, None)
+    }
+
+    #[test]
+    fn an_origin_shows_its_timeline_and_a_node_has_none() {
+        let origins = [node(1), first(1), later(2, 1, 1), later(3, 1, u16::MAX)];
+        assert_eq!(origins.map(NodeId::timeline), [None, Some(0), Some(1), Some(u16::MAX)]);
+        let mut bytes = node(1).0.into_bytes();
+        bytes[..4].copy_from_slice(&LATER);
+        assert!(!NodeId(Uuid::from_bytes(bytes)).is_history(), "no key can be made to look like a history");
+    }
+
+    #[test]
+    fn two_recoveries_of_one_history_have_different_origins_and_neither_succeeds_the_other() {
+        let (one, other) = (later(2, 1, 1), later(3, 1, 1));
+        assert!(one != other && !one.succeeds(other) && !other.succeeds(one));
+    }
+
+    #[test]
+    fn only_a_greater_timeline_of_the_same_ancestor_succeeds_a_history() {
+        assert!(later(2, 1, 1).succeeds(first(1)) && later(3, 1, 256).succeeds(later(2, 1, 1)));
+        for (one, other) in [(first(1), later(2, 1, 1)), (later(2, 1, 1), first(9)), (later(2, 1, 1), node(1)), (node(1), first(1))] {
+            assert!(!one.succeeds(other), "{one} and {other}");
+        }
+    }
+
+    #[test]
+    fn concurrent_versions_rank_by_timeline_before_their_stamps() {
+        let mut record = Record::default();
+        for (origin, stamp) in [(node(1), 40), (first(1), 30), (later(2, 1, 1), 20), (later(3, 1, 2), 10)] {
+            record.insert(write(&Record::default(), origin, stamp, payload(1)));
+            assert_eq!(record.winner().unwrap().origin, origin);
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Computes the 16-byte digest, called an item, that represents a blob's metadata record during anti-entropy.
+//!
+//! An item is a keyed 64-bit hash of the blob's GUID, followed by a keyed 64-bit hash of the record's versions. Equal
+//! items mean equal records, unless two hashes collide. A collision hides a difference only until the record changes
+//! again. The hash keys are derived from the cluster name, so the items of different clusters are unrelated.
+
+use crate::ids::BlobId;
+use crate::object::Object;
+use crate::record::Record;
+use crate::sketch::SketchHasher;
+use crate::version::Version;
+
+/// The keyed hash of a GUID. Records are ordered by it, so a node finds the record of an item with one seek.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KeyHash(pub u64);
+
+impl KeyHash {
+    /// Which of the 256 partitions it belongs to: its top byte.
+    pub fn partition(self) -> u8 {
+        self.0.to_be_bytes()[0]
+    }
+
+    /// The first key hash of a partition.
+    pub fn first_of(partition: u8) -> Self {
+        Self(u64::from(partition) << 56)
+    }
+
+    /// The last key hash of a partition.
+    pub fn last_of(partition: u8) -> Self {
+        Self(Self::first_of(partition).0 | u64::MAX >> 8)
+    }
+}
+
+/// Where a record stands in the order of all records: by the hash of its GUID, then by the GUID itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RecordKey {
+    /// The keyed hash of the GUID.
+    pub hash: KeyHash,
+    /// The GUID.
+    pub blob: BlobId,
+}
+
+/// The keyed hash of a record's live versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StateHash(pub u64);
+
+/// One record in the set that two nodes compare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Item {
+    /// The hash of its GUID.
+    pub key: KeyHash,
+    /// The hash of its live versions.
+    pub state: StateHash,
+}
+
+impl Item {
+    /// The 16 bytes as a number, key first.
+    pub fn bits(self) -> u128 {
+        u128::from(self.key.0) << 64 | u128::from(self.state.0)
+    }
+
+    /// The item of those 16 bytes.
+    pub fn from_bits(bits: u128) -> Self {
+        let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or(u64::MAX);
+        Self { key: KeyHash(half(bits >> 64)), state: StateHash(half(bits)) }
+    }
+}
+
+/// Makes items with the hash keys of a cluster.
+#[derive(Debug, Clone)]
+pub struct ItemHasher {
+    guid_key: [u8; 32],
+    state_key: [u8; 32],
+    sketch: SketchHasher,
+}
+
+impl ItemHasher {
+    /// The hasher of the cluster with that name.
+    pub fn new(cluster: &str) -> Self {
+        Self {
+            guid_key: blake3::derive_key("gossip-cdn v1 item: hash of the GUID", cluster.as_bytes()),
+            state_key: blake3::derive_key("gossip-cdn v1 item: hash of the live versions", cluster.as_bytes()),
+            sketch: SketchHasher::new(cluster),
+        }
+    }
+
+    /// The hasher for sketches of this cluster's items.
+    pub fn sketch(&self) -> &SketchHasher {
+        &self.sketch
+    }
+
+    /// The key of the record of `blob`.
+    pub fn key(&self, blob: BlobId) -> RecordKey {
+        let hash = blake3::keyed_hash(&self.guid_key, blob.0.as_bytes());
+        RecordKey { hash: KeyHash(first_eight(&hash)), blob }
+    }
+
+    /// The hash of everything in a record that all nodes must agree on.
+    pub fn state(&self, record: &Record) -> StateHash {
+        let mut hasher = blake3::Hasher::new_keyed(&self.state_key);
+        record.versions().iter().for_each(|version| hash_version(&mut hasher, version));
+        StateHash(first_eight(&hasher.finalize()))
+    }
+
+    /// The item of a record.
+    pub fn item(&self, blob: BlobId, record: &Record) -> Item {
+        Item { key: self.key(blob).hash, state: self.state(record) }
+    }
+
+    /// A hash of anything else that nodes of this cluster compare, such as member lists.
+    pub fn fingerprint(&self, bytes: &[u8]) -> u64 {
+        first_eight(&blake3::keyed_hash(&self.state_key, bytes))
+    }
+}
+
+/// Hashes a version. Every field has a fixed length or follows its length, so no two records hash the same bytes.
+pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
+    let number = |hasher: &mut blake3::Hasher, n: u64| {
+        hasher.update(&n.to_le_bytes());
+    };
+    number(hasher, version.stamp.0);
+    hasher.update(version.origin.0.as_bytes());
+    number(hasher, version.clock.iter().len() as u64);
+    for (node, stamp) in version.clock.iter() {
+        hasher.update(node.0.as_bytes());
+        number(hasher, stamp.0);
+    }
+    let payload = version.content.payload();
+    let object = payload.and_then(|payload| payload.object.as_deref());
+    let flags = [payload.is_some(), !version.more.is_empty(), object.is_some(), payload.is_some_and(|payload| payload.is_public)];
+    number(hasher, flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag)));
+    if let Some(payload) = payload {
+        hasher.update(&payload.hash.0);
+        number(hasher, payload.size);
+        number(hasher, payload.media_type.len() as u64);
+        hasher.update(payload.media_type.as_bytes());
+        // The length plus one, so that no name and an empty name differ.
+        number(hasher, payload.file_name.as_ref().map_or(0, |name| name.len() as u64 + 1));
+        hasher.update(payload.file_name.as_deref().unwrap_or_default().as_bytes());
+    }
+    if !version.more.is_empty() {
+        number(hasher, version.more.len() as u64);
+    }
+    if let Some(object) = object {
+        number(hasher, object.headers.len() as u64);
+        number(hasher, object.system_metadata.len() as u64);
+    }
+    for text in version.more.iter().flat_map(|(name, text)| [name, text]).chain(object.into_iter().flat_map(Object::texts)) {
+        number(hasher, text.len() as u64);
+        hasher.update(text.as_bytes());
+    }
+}
+
+/// The first eight bytes of a hash as a number.
+pub fn first_eight(hash: &blake3::Hash) -> u64 {
+    hash.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+}
+
+/// The first key with that hash.
+pub fn first_key(hash: KeyHash) -> RecordKey {
+    RecordKey { hash, blob: BlobId(uuid::Uuid::nil()) }
+}
+
+/// The key right after `key`; `None` after the last of all.
+pub fn next_key(key: RecordKey) -> Option<RecordKey> {
+    match key.blob.0.as_u128().checked_add(1) {
+        Some(next) => Some(RecordKey { hash: key.hash, blob: BlobId(uuid::Uuid::from_u128(next)) }),
+        None => key.hash.0.checked_add(1).map(|next| first_key(KeyHash(next))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{node, payload, write};
+
+    #[test]
+    fn an_item_changes_with_everything_that_nodes_must_agree_on() {
+        let hasher = ItemHasher::new("a");
+        let blob = BlobId(uuid::Uuid::from_u128(1));
+        let version = write(&Record::default(), node(1), 5, payload(1));
+        let item = |change: fn(&mut Version)| {
+            let mut version = version.clone();
+            change(&mut version);
+            hasher.item(blob, &Record::from(vec![version]))
+        };
+        let same = item(|_| ());
+        assert_eq!(same, item(|_| ()));
+        assert_ne!(same, item(|version| version.stamp.0 += 1));
+        assert_ne!(same, item(|version| version.clock.include(node(2), crate::stamp::Stamp(1))));
+        assert_ne!(same, item(|version| version.content = payload(2)));
+        assert_ne!(same, item(|version| version.content = crate::version::Content::Tombstone));
+        assert_ne!(same, item(|version| drop(version.more.insert("name".into(), "text".into()))));
+        assert_ne!(same.key, hasher.item(BlobId(uuid::Uuid::from_u128(2)), &Record::default()).key);
+        assert_ne!(same.key, ItemHasher::new("b").item(blob, &Record::default()).key, "clusters are unrelated");
+    }
+}

@@ -1,0 +1,218 @@
+//! The layout: the cluster map from which every node computes where payloads (file contents) are stored. It consists of
+//! the network's settings, such as the replication factor, and each node's offer, which states its capacity and its
+//! zone (failure domain).
+//!
+//! 1. The settings and each node's offer are last-writer-wins registers. The value with the higher serial number wins,
+//!    so layouts merge to the same result in any order.
+//! 2. If two versions of the settings have the same serial number, the version with the higher replication factor wins.
+
+pub mod keeping;
+pub mod rendezvous;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU8;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{NameError, NodeId};
+use crate::layout::rendezvous::Candidate;
+use crate::text_serde;
+
+/// Longest name of a zone, in bytes.
+pub const MAX_ZONE: usize = 32;
+
+/// How many nodes keep each payload.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CopyCount {
+    /// So many.
+    Of(NonZeroU8),
+    /// Every node. No node ever hands off a copy.
+    #[default]
+    All,
+}
+
+impl CopyCount {
+    /// The copies of a new network.
+    pub const USUAL: Self = Self::Of(NonZeroU8::new(3).expect("3 is not 0"));
+
+    /// The number; `None` for all.
+    pub fn number(self) -> Option<usize> {
+        if let Self::Of(number) = self { Some(number.get().into()) } else { None }
+    }
+}
+
+impl fmt::Display for CopyCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Self::Of(number) = self { number.fmt(f) } else { f.write_str("all") }
+    }
+}
+
+impl FromStr for CopyCount {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let bad = |_| NameError::new(text, "a valid number of copies (1 to 255, or `all`)");
+        if text == "all" { Ok(Self::All) } else { text.parse().map(Self::Of).map_err(bad) }
+    }
+}
+
+text_serde!(CopyCount);
+
+/// The settings of a network. The default is what networks from before placement have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NetworkSettings {
+    /// 0 at the founding. A change takes the milliseconds since 1970, or the next number if that is greater.
+    pub serial: u64,
+    /// How many nodes keep each payload.
+    pub copies: CopyCount,
+    /// After so many seconds other nodes take over from one that is dead or has left.
+    pub away: u32,
+}
+
+impl Default for NetworkSettings {
+    fn default() -> Self {
+        Self { serial: 0, copies: CopyCount::All, away: 3600 }
+    }
+}
+
+/// What a node gives to its network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Offer {
+    /// Only the node itself raises it, with every change.
+    pub serial: u64,
+    /// Another node found it away for too long. The node refutes that with its next offer.
+    pub away: bool,
+    /// Bytes for payloads.
+    pub space: u64,
+    /// It can keep at least so many more bytes: 0 or a power of two, so that the offer rarely changes.
+    pub room: u64,
+    /// Nodes of one zone may fail together. At most [`MAX_ZONE`] bytes.
+    pub zone: Option<String>,
+    /// An operator wants it to keep nothing.
+    pub draining: bool,
+}
+
+impl Offer {
+    /// Whether the node keeps payloads at all.
+    pub fn gives(&self) -> bool {
+        self.space > 0 && !self.draining
+    }
+
+    /// Whether the node has room for a payload of that size.
+    pub fn fits(&self, size: u64) -> bool {
+        self.room >= size.max(1)
+    }
+
+    /// The room to offer next. It grows late, so that a disk near a power of two does not change it all the time.
+    pub fn next_room(&self, free: u64) -> u64 {
+        let holds = (self.room..self.room.saturating_mul(3)).contains(&free);
+        if holds { self.room } else { free.checked_ilog2().map_or(0, |bits| 1 << bits) }
+    }
+}
+
+/// The layout as one node knows it, stores it and sends it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    /// `None` at a new node until it hears of them. It acts on the default meanwhile.
+    pub settings: Option<NetworkSettings>,
+    /// At most one for each member. Nodes make offers only while the copies are a number.
+    pub offers: BTreeMap<NodeId, Offer>,
+}
+
+impl Layout {
+    /// A number that is equal for equal layouts; `None` with the default settings, so that those cost no traffic.
+    pub fn fingerprint(&self) -> Option<u32> {
+        self.settings.filter(|settings| *settings != NetworkSettings::default())?;
+        let hash = blake3::hash(&serde_json::to_vec(self).expect("the layout serializes to JSON because all map keys are strings"));
+        hash.as_bytes().first_chunk().copied().map(u32::from_be_bytes)
+    }
+}
+
+/// What an operator says about placement when a node starts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PlacementConfig {
+    /// The copies of a network that this node founds.
+    pub copies: Option<CopyCount>,
+    /// The zone of this node.
+    pub zone: Option<String>,
+    /// Bytes a second that the node fetches, on average, to take over from others; 0 for no limit.
+    pub repair_rate: u64,
+}
+
+/// An operator's change of the layout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LayoutChange {
+    /// Sets the copies, the seconds of `away`, or both.
+    Settings(Option<CopyCount>, Option<u32>),
+    /// Begins or ends the draining of this node.
+    Drain(bool),
+}
+
+/// Why the layout was not changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LayoutError {
+    /// Only the founder's nodes change the settings.
+    Guest,
+    /// No node can be drained while every node keeps everything.
+    AllCopies,
+    /// The store failed, or the node is taking a new key.
+    Stopped,
+}
+
+/// How far placement is at one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlacementStatus {
+    /// The settings of the network.
+    pub settings: NetworkSettings,
+    /// The nodes that have made an offer and are not away for too long.
+    pub candidates: Vec<Candidate>,
+    /// Payloads that concern this node and have too few copies on live nodes, as far as the repair queue lists them.
+    pub short: usize,
+    /// Payloads in the repair queue: it will fetch them, hand them off or count them again.
+    pub open: usize,
+    /// Whether it is going through all payloads, or is about to.
+    pub is_sweeping: bool,
+}
+
+/// On how many nodes some payloads are kept.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CopyCounts {
+    /// The copies of each payload at this node and at those that have answered, in the order of the question.
+    pub copies: Vec<usize>,
+    /// How many copies a payload should have: the replication factor, or the number of members if that is less.
+    pub wanted: usize,
+    /// Whether every member that is not forgotten has answered, so that there are no other copies.
+    pub is_complete: bool,
+}
+
+/// What a guest gives to its network, and what it takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Contribution {
+    /// The space of its nodes, in bytes.
+    pub gives: u64,
+    /// The bytes of its blobs, copies counted.
+    pub uses: u64,
+}
+
+impl Contribution {
+    /// Whether the guest uses more than it gives.
+    pub fn is_overdrawn(&self) -> bool {
+        self.uses > self.gives
+    }
+}
+
+/// Why a node refuses an upload although its disk has room. The texts are for clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum NoPlace {
+    /// The node gives no space.
+    #[error("This node is being drained and does not accept uploads. Use another node.")]
+    Draining,
+    /// So many nodes would need room.
+    #[error("Fewer than {0} nodes have enough free space for this upload. Delete blobs, or add a node.")]
+    NetworkFull(usize),
+    /// A guest would use more than it gives.
+    #[error("Your blobs and their copies would use {} bytes, but your nodes contribute only {} bytes. Delete blobs, or raise --space.", .0.uses, .0.gives)]
+    BeyondShare(Contribution),
+}

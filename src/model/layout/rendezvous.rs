@@ -1,0 +1,144 @@
+//! Weighted rendezvous hashing: selects a payload's keepers, which are the nodes that store its replicas.
+//!
+//! Each node gets a pseudo-random distance to the payload, weighted by its capacity, and the nearest nodes are the
+//! keepers (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables", SPAA 2005). As with consistent hashing,
+//! adding or removing a node moves few payloads.
+//!
+//! 1. The first keeper is a node of the founder (the owner who created the network). As far as possible, no two keepers
+//!    are in the same zone (failure domain) or belong to the same guest (an owner other than the founder).
+//! 2. A node without room for a payload is skipped, unless it already stores a replica of that payload.
+
+use std::collections::BTreeSet;
+
+use crate::ids::{ContentHash, NodeId};
+use crate::layout::Offer;
+use crate::owner::OwnerId;
+
+/// A node that may keep payloads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidate {
+    /// The node.
+    pub id: NodeId,
+    /// Its owner.
+    pub owner: OwnerId,
+    /// Whether it is alive or suspect.
+    pub is_live: bool,
+    /// What it gives.
+    pub offer: Offer,
+}
+
+impl Candidate {
+    /// The least distance to a payload comes first. It is exponentially distributed, with the space as its rate.
+    fn distance(&self, hash: ContentHash) -> f64 {
+        let drawn = blake3::keyed_hash(&hash.0, self.id.0.as_bytes());
+        let bits = u64::from_be_bytes(std::array::from_fn(|n| drawn.as_bytes()[n])) >> 11;
+        -((bits + 1) as f64 / (1_u64 << 53) as f64).ln() / self.offer.space as f64
+    }
+
+    fn shares_guest(&self, other: &Self) -> bool {
+        self.owner != OwnerId::FOUNDER && self.owner == other.owner
+    }
+
+    fn shares_zone(&self, other: &Self) -> bool {
+        self.offer.zone.is_some() && self.offer.zone == other.offer.zone
+    }
+}
+
+/// The candidates that give space, in the order in which they keep one payload.
+#[derive(Debug)]
+pub struct Ranking<'candidates>(Vec<&'candidates Candidate>);
+
+impl<'candidates> Ranking<'candidates> {
+    /// Ranks the candidates for a payload.
+    pub fn new(hash: ContentHash, candidates: &'candidates [Candidate]) -> Self {
+        let mut ranked: Vec<_> =
+            candidates.iter().filter(|candidate| candidate.offer.gives()).map(|candidate| (candidate.distance(hash), candidate)).collect();
+        ranked.sort_by(|one, other| one.0.total_cmp(&other.0));
+        Self(ranked.into_iter().map(|(_, candidate)| candidate).collect())
+    }
+
+    /// At most `copies` keepers among the candidates that are able to keep the payload.
+    pub fn keepers(&self, copies: usize, is_able: impl Fn(&Candidate) -> bool) -> Vec<NodeId> {
+        let able = || self.0.iter().copied().filter(|candidate| is_able(candidate));
+        let mut chosen = Vec::from_iter(able().find(|candidate| candidate.owner == OwnerId::FOUNDER));
+        let clashes: [fn(&Candidate, &Candidate) -> bool; 3] =
+            [|one, other| one.shares_guest(other) || one.shares_zone(other), Candidate::shares_guest, |_, _| false];
+        for clash in clashes {
+            for candidate in able() {
+                if chosen.len() < copies && !chosen.iter().any(|other| other.id == candidate.id || clash(candidate, other)) {
+                    chosen.push(candidate);
+                }
+            }
+        }
+        chosen.into_iter().map(|candidate| candidate.id).collect()
+    }
+
+    /// The nodes that may be keepers of a payload of that size, depending on what the full ones keep already.
+    pub fn possible_keepers(&self, copies: usize, size: u64) -> Vec<NodeId> {
+        let (first, roomy) = (self.keepers(copies, |_| true), self.keepers(copies, |candidate| candidate.offer.fits(size)));
+        let last =
+            self.0.iter().rposition(|candidate| roomy.contains(&candidate.id)).filter(|_| roomy.len() == copies).unwrap_or(usize::MAX);
+        let may_keep = |rank, candidate: &Candidate| {
+            first.contains(&candidate.id) || roomy.contains(&candidate.id) || rank < last && !candidate.offer.fits(size)
+        };
+        self.0.iter().enumerate().filter(|(rank, candidate)| may_keep(*rank, candidate)).map(|(_, candidate)| candidate.id).collect()
+    }
+}
+
+/// Whether the word of nodes with these owners stands for so many copies. All nodes of a guest count once, and guests
+/// alone never suffice: a guest may lie.
+pub fn suffice(owners: impl IntoIterator<Item = OwnerId>, copies: usize) -> bool {
+    let (founders, guests): (Vec<_>, Vec<_>) = owners.into_iter().partition(|owner| *owner == OwnerId::FOUNDER);
+    !founders.is_empty() && founders.len() + BTreeSet::from_iter(guests).len() >= copies
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidates(spaces: &[u64]) -> Vec<Candidate> {
+        let candidate = |(n, &space)| {
+            let offer = Offer { space, room: space, ..Offer::default() };
+            Candidate { id: NodeId(uuid::Uuid::from_u128(n)), owner: OwnerId::FOUNDER, is_live: true, offer }
+        };
+        (0..).zip(spaces).map(candidate).collect()
+    }
+
+    /// The keepers of 2,000 payloads, by their numbers.
+    fn placed(candidates: &[Candidate], copies: usize) -> Vec<Vec<u128>> {
+        let keepers = |n: u32| Ranking::new(ContentHash::of(&n.to_be_bytes()), candidates).keepers(copies, |_| true);
+        (0..2000).map(|n| keepers(n).iter().map(|id| id.0.as_u128()).collect()).collect()
+    }
+
+    #[test]
+    fn only_a_newcomer_gets_copies_and_it_gets_its_share() {
+        let (before, after) = (placed(&candidates(&[9; 10]), 3), placed(&candidates(&[9; 11]), 3));
+        let moved: Vec<_> = before.iter().zip(&after).flat_map(|(old, new)| new.iter().filter(|node| !old.contains(node))).collect();
+        assert!(moved.iter().all(|node| **node == 10));
+        assert!((490..600).contains(&moved.len()), "{} of 6000", moved.len());
+    }
+
+    #[test]
+    fn shares_follow_the_space() {
+        let placed = placed(&candidates(&[3, 1, 0]), 1).concat();
+        assert!((1420..1580).contains(&placed.iter().filter(|node| **node == 0).count()));
+        assert!(!placed.contains(&2));
+    }
+
+    #[test]
+    fn every_zone_gets_a_copy_before_one_gets_two() {
+        let mut candidates = candidates(&[100, 100, 100, 1]);
+        candidates.iter_mut().zip(["a", "a", "a", "b"]).for_each(|(candidate, zone)| candidate.offer.zone = Some(zone.into()));
+        assert!(placed(&candidates, 3).iter().all(|keepers| keepers.len() == 3 && keepers.contains(&3)));
+    }
+
+    #[test]
+    fn a_guest_gets_one_copy_however_much_it_offers_and_never_the_only_one() {
+        let mut candidates = candidates(&[1, 1, u64::MAX, u64::MAX]);
+        candidates[2..].iter_mut().for_each(|candidate| candidate.owner = OwnerId(7));
+        assert!(placed(&candidates, 3).iter().all(|keepers| keepers.contains(&0) && keepers.contains(&1)));
+        assert!(placed(&candidates, 1).concat().iter().all(|node| *node < 2));
+        let owners = [[0, 0, 7], [0, 7, 8], [0, 7, 7], [7, 8, 9]];
+        assert_eq!(owners.map(|owners| suffice(owners.map(OwnerId), 3)), [true, true, false, false]);
+    }
+}

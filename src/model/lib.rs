@@ -1,0 +1,44 @@
+//! The data model of Gossip CDN: plain values and the pure rules about them. Nothing here calls a peer, reads the store
+//! or looks at a clock. Nodes and their clients both use this crate.
+//!
+//! | subject | modules |
+//! |---|---|
+//! | ids and time | [`ids`], [`time`], [`stamp`], [`vector_clock`], [`horizon`] |
+//! | blobs | [`version`], [`record`], [`object`], [`condition`] |
+//! | comparing sets of records | [`item`], [`sketch`], [`summary`] |
+//! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
+//! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::keeping`] |
+//! | the HTTP cache | [`purge`] |
+//! | for tests | [`fixture`], [`planted`] |
+
+pub mod admission;
+pub mod condition;
+pub mod error;
+pub mod fixture;
+pub mod grant;
+pub mod horizon;
+pub mod ids;
+pub mod item;
+pub mod layout;
+pub mod member;
+pub mod object;
+pub mod owner;
+pub mod planted;
+pub mod purge;
+pub mod record;
+pub mod signing;
+pub mod sketch;
+pub mod stamp;
+pub mod summary;
+pub mod time;
+pub mod vector_clock;
+pub mod version;
+
+pub use error::StoreError;
+pub use ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
+pub use member::{Member, MemberState, Reachability};
+pub use record::Record;
+pub use stamp::Stamp;
+pub use time::{Instant, Now, WallTime};
+pub use vector_clock::VectorClock;
+pub use version::{Content, Payload, Version, VersionId};

@@ -1,0 +1,503 @@
+//! A rateless invertible Bloom lookup table (IBLT), here called a sketch. Two nodes compare sketches to find the
+//! difference between their sets, at a cost proportional to that difference.
+//!
+//! A sketch is a sequence of cells (the paper's coded symbols). The items of the set are 16-byte digests of records.
+//!
+//! The construction is from Yang, Gilad, Alizadeh, "Practical Rateless Set Reconciliation" (SIGCOMM 2024). An item
+//! belongs to cell `i` with probability 1 / (1 + i/2) (section 4.2, alpha = 0.5), so it is in about 2 ln n of the first
+//! n cells. Cells are sums, so subtracting the cells of one set from those of another leaves only the items that
+//! differ. Decoding is by peeling: a cell with one remaining item reveals that item, and removing it from its other
+//! cells reveals more. Large differences need about 1.35 cells per item, and a prefix that is too short can be
+//! extended.
+//!
+//! A node maintains the first [`MAX_CELLS`] cells incrementally. They take 128 KiB for a set of any size, and adding or
+//! removing an item updates about 16 of them.
+//!
+//! 1. A sketch depends only on the set, not on the order of insertions and removals.
+//! 2. If each side's cells describe its set at one point in time, and [`Decoder`] reports that decoding is complete,
+//!    the result is exactly the difference, unless 64-bit checksums collide.
+//! 3. Even for malicious input, decoding yields at most as many items as there are cells, and uses memory proportional
+//!    to the number of cells.
+//! 4. Only integer arithmetic is used, so every platform maps an item to the same cells.
+//!
+//! An item's checksum and cells come from one BLAKE3 hash, keyed by the cluster name. The paper uses SipHash with a
+//! secret key. Our key is not secret, so we need a hash for which collisions can only be found by brute force.
+//! Measured: the hash takes 100 ns of the 190 ns of an insert, so a million items take 0.2 s.
+
+use std::collections::BTreeSet;
+
+/// Cells of a sketch. They reveal differences of up to about 2800 items. A guess at what is worth keeping in memory for
+/// ever.
+pub const MAX_CELLS: usize = 4096;
+
+/// The checksum of an item, and where its cells are.
+#[derive(Debug, Clone, Copy)]
+struct Tag {
+    check: u64,
+    places: Places,
+}
+
+/// Hashes items for the sketches of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SketchHasher {
+    key: [u8; 32],
+}
+
+impl SketchHasher {
+    /// The hasher of the cluster with that name.
+    pub fn new(cluster: &str) -> Self {
+        Self { key: blake3::derive_key("gossip-cdn v1 sketch: checksum and cells of an item", cluster.as_bytes()) }
+    }
+
+    fn tag(&self, item: u128) -> Tag {
+        let hash = blake3::keyed_hash(&self.key, &item.to_be_bytes());
+        let (check, rest) = hash.as_bytes().split_at(8);
+        let number = |bytes: &[u8]| bytes.iter().take(8).fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+        Tag { check: number(check), places: Places { state: number(rest), next: 0 } }
+    }
+}
+
+/// The cells of an item, in ascending order, without end.
+#[derive(Debug, Clone, Copy)]
+struct Places {
+    state: u64,
+    next: usize,
+}
+
+impl Places {
+    /// The next cell below `end`.
+    ///
+    /// The gap after cell `i` is, for a uniform r, ceil((i + 3/2) (1/sqrt(r) - 1)) (section 4.2 of the paper). The
+    /// larger of two uniform numbers is distributed as the square root of one, so no root is taken: with `s` that
+    /// larger one in units of 2^-32, the gap is ceil((2i + 3) (2^32 - s) / 2s).
+    fn below(&mut self, end: usize) -> Option<usize> {
+        let place = self.next;
+        if place >= end {
+            return None;
+        }
+        // SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.state;
+        mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^= mixed >> 31;
+        let s = (mixed >> 32).max(mixed & 0xffff_ffff) + 1;
+        // Below 2^14 times 2^32.
+        let gap = ((2 * place as u64 + 3) * ((1 << 32) - s)).div_ceil(2 * s).max(1);
+        self.next = place.saturating_add(usize::try_from(gap).unwrap_or(usize::MAX));
+        Some(place)
+    }
+}
+
+/// One cell: the items in it, summed up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Cell {
+    /// The items, exclusive-or.
+    pub items: u128,
+    /// Their checksums, exclusive-or.
+    pub checks: u64,
+    /// How many items, modulo 2^16.
+    pub count: u16,
+}
+
+impl Cell {
+    /// Adds `count` items, modulo 2^16, that are summed up in `items` and `checks`.
+    fn add(&mut self, items: u128, checks: u64, count: u16) {
+        self.items ^= items;
+        self.checks ^= checks;
+        self.count = self.count.wrapping_add(count);
+    }
+
+    fn less(self, other: Self) -> Self {
+        Self { items: self.items ^ other.items, checks: self.checks ^ other.checks, count: self.count.wrapping_sub(other.count) }
+    }
+}
+
+/// The first cells of a set of items.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Sketch {
+    hasher: SketchHasher,
+    cells: Vec<Cell>,
+}
+
+impl std::fmt::Debug for Sketch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sketch").field("cells", &self.cells.len()).finish_non_exhaustive()
+    }
+}
+
+impl Sketch {
+    /// The first `length` cells of the empty set, [`MAX_CELLS`] at most.
+    pub fn new(hasher: SketchHasher, length: usize) -> Self {
+        Self { hasher, cells: vec![Cell::default(); length.min(MAX_CELLS)] }
+    }
+
+    /// Adds an item.
+    pub fn insert(&mut self, item: u128) {
+        self.apply(item, 1);
+    }
+
+    /// Removes an item that is in the set.
+    pub fn remove(&mut self, item: u128) {
+        self.apply(item, u16::MAX);
+    }
+
+    fn apply(&mut self, item: u128, count: u16) {
+        let Tag { check, mut places } = self.hasher.tag(item);
+        while let Some(place) = places.below(self.cells.len()) {
+            self.cells[place].add(item, check, count);
+        }
+    }
+
+    /// Adds all items of another sketch of the same length. None of them may be in this one.
+    pub fn join(&mut self, other: &Self) {
+        for (cell, more) in self.cells.iter_mut().zip(&other.cells) {
+            cell.add(more.items, more.checks, more.count);
+        }
+    }
+
+    /// The hasher of its items.
+    pub fn hasher(&self) -> &SketchHasher {
+        &self.hasher
+    }
+
+    /// The cells.
+    pub fn cells(&self) -> &[Cell] {
+        &self.cells
+    }
+}
+
+/// Which of the two sets has a found item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Side {
+    /// In the peer's, and not in this node's.
+    Theirs,
+    /// In this node's, and not in the peer's.
+    Ours,
+}
+
+/// How far a decoding has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// The whole difference is found.
+    Complete,
+    /// More cells are needed.
+    Incomplete,
+    /// These are not the cells of two sets, each at one instant.
+    Contradiction,
+}
+
+#[derive(Debug)]
+struct DecodedItems {
+    item: u128,
+    side: Side,
+    check: u64,
+    /// The cells of the item beyond those that have come.
+    places: Places,
+}
+
+/// Finds the difference of two sets from their cells, which come piece by piece.
+#[derive(Debug)]
+pub struct Decoder {
+    hasher: SketchHasher,
+    /// How many more items the peer has, by both sides' count.
+    surplus: i128,
+    cells: Vec<Cell>,
+    found: Vec<DecodedItems>,
+    seen: BTreeSet<u128>,
+    /// Cells that may hold a single item.
+    candidates: Vec<usize>,
+    contradiction: bool,
+    /// What each cell but the first says of the size of the difference, summed up.
+    estimates: u128,
+}
+
+impl Decoder {
+    /// Starts without cells. The peer has `surplus` items more than this node.
+    pub fn new(hasher: SketchHasher, surplus: i128) -> Self {
+        Self {
+            hasher,
+            surplus,
+            cells: vec![],
+            found: vec![],
+            seen: BTreeSet::new(),
+            candidates: vec![],
+            contradiction: false,
+            estimates: 0,
+        }
+    }
+
+    /// How many cells have come.
+    pub fn length(&self) -> usize {
+        self.cells.len()
+    }
+
+    /// What was found so far; the whole difference when the decoding is complete.
+    pub fn found(&self) -> impl Iterator<Item = (u128, Side)> {
+        self.found.iter().map(|found| (found.item, found.side))
+    }
+
+    /// Takes the next cells of both sets, from [`Self::length`] on.
+    pub fn extend(&mut self, theirs: &[Cell], ours: &[Cell]) -> Progress {
+        let from = self.cells.len();
+        for (theirs, ours) in theirs.iter().zip(ours) {
+            self.cells.push(theirs.less(*ours));
+            self.estimate_from(self.cells.len() - 1);
+        }
+        for n in 0..self.found.len() {
+            self.take_out(n);
+        }
+        self.candidates.extend(from..self.cells.len());
+        self.peel();
+        self.progress()
+    }
+
+    fn peel(&mut self) {
+        while let Some(candidate) = self.candidates.pop().filter(|_| !self.contradiction) {
+            let cell = self.cells[candidate];
+            let side = match cell.count {
+                1 => Side::Theirs,
+                u16::MAX => Side::Ours,
+                _ => continue,
+            };
+            let Tag { check, places } = self.hasher.tag(cell.items);
+            if check != cell.checks {
+                continue;
+            }
+            self.contradiction = self.found.len() == self.cells.len() || !self.seen.insert(cell.items);
+            if !self.contradiction {
+                self.found.push(DecodedItems { item: cell.items, side, check, places });
+                self.take_out(self.found.len() - 1);
+            }
+        }
+    }
+
+    /// Takes a found item out of those of its cells that still have it.
+    fn take_out(&mut self, n: usize) {
+        let DecodedItems { item, side, check, places } = &mut self.found[n];
+        let count = match side {
+            Side::Theirs => u16::MAX,
+            Side::Ours => 1,
+        };
+        while let Some(place) = places.below(self.cells.len()) {
+            let cell = &mut self.cells[place];
+            cell.add(*item, *check, count);
+            if matches!(cell.count, 1 | u16::MAX) {
+                self.candidates.push(place);
+            }
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        // Every item is in the first cell, so when that is empty, all must be.
+        let empty = |cell: &Cell| *cell == Cell::default();
+        match self.cells.first() {
+            _ if self.contradiction => Progress::Contradiction,
+            Some(first) if !empty(first) => Progress::Incomplete,
+            Some(_) if self.cells.iter().all(empty) => Progress::Complete,
+            Some(_) => Progress::Contradiction,
+            None => Progress::Incomplete,
+        }
+    }
+
+    /// Adds what a cell says of the size of the difference.
+    ///
+    /// The square of a cell's count less its mean is, on average, d rho (1 - rho) for d differences, of which each is
+    /// in the cell with probability rho; the mean is `surplus` rho. Because gaps are whole numbers, rho is exactly
+    /// 8(i + 1) / (2i + 3)^2, which the paper's 1 / (1 + i/2) approaches. In early cells of one-sided differences, the
+    /// small gap between the two would count double.
+    fn estimate_from(&mut self, place: usize) {
+        // All items are in the first cell, so it says nothing.
+        let Some(i) = u32::try_from(place).ok().filter(|i| *i > 0).map(i128::from) else { return };
+        let (share, whole) = (8 * (i + 1), (2 * i + 3) * (2 * i + 3));
+        // Counts are modulo 2^16, so this is modulo 2^16 times the scale. The residue nearest to zero is the right one.
+        let turn = whole << 16;
+        let raw = (whole * i128::from(self.cells[place].count) - share * self.surplus).rem_euclid(turn);
+        let deviation = raw.min(turn - raw);
+        self.estimates += (deviation * deviation / (share * (whole - share))).unsigned_abs();
+    }
+
+    /// About how large the difference is. From k cells, the estimate is within sqrt(2/k) of the truth in two of three
+    /// cases, however large the difference is.
+    pub fn estimate(&self) -> usize {
+        let mean = self.estimates / self.cells.len().saturating_sub(1).max(1) as u128;
+        usize::try_from(mean).unwrap_or(usize::MAX).max(usize::try_from(self.surplus.unsigned_abs()).unwrap_or(usize::MAX))
+    }
+}
+
+/// How many cells are likely to be enough for so many differences. Sets with 12 differences decode in 32 cells in 97 of
+/// 100 cases, and large numbers need 1.35 cells for each difference (section 5 of the paper). The form in between is
+/// fitted to measurements; `most_differences_decode_in_the_cells_planned` pins it.
+pub fn cells_for(differences: usize) -> usize {
+    differences.saturating_mul(7) / 5 + 2 * differences.isqrt() + 9
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use rand::rngs::ChaCha8Rng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::fixture::sketch;
+
+    fn decoder(surplus: i128) -> Decoder {
+        Decoder::new(SketchHasher::new("test"), surplus)
+    }
+
+    fn surplus(theirs: usize, ours: usize) -> i128 {
+        i128::try_from(theirs).unwrap() - i128::try_from(ours).unwrap()
+    }
+
+    /// Random items: `common` ones in both sets, and `theirs` and `ours` in one set only.
+    fn sets(rng: &mut ChaCha8Rng, common: usize, theirs: usize, ours: usize) -> (Vec<u128>, Vec<u128>) {
+        let shared: Vec<u128> = (0..common).map(|_| rng.random()).collect();
+        let mut side = |count: usize| [shared.clone(), (0..count).map(|_| rng.random()).collect()].concat();
+        (side(theirs), side(ours))
+    }
+
+    fn decodes(rng: &mut ChaCha8Rng, differences: usize, cells: usize) -> bool {
+        let theirs = rng.random_range(0..=differences);
+        let (theirs, ours) = sets(rng, 0, theirs, differences - theirs);
+        let mut decoder = decoder(surplus(theirs.len(), ours.len()));
+        decoder.extend(sketch(cells, theirs).cells(), sketch(cells, ours).cells()) == Progress::Complete
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_decoded_is_the_symmetric_difference(
+            common in prop::collection::btree_set(any::<u128>(), 0..60),
+            theirs in prop::collection::btree_set(any::<u128>(), 0..60),
+            ours in prop::collection::btree_set(any::<u128>(), 0..60),
+            step in 1..300usize,
+        ) {
+            let both = |side: &BTreeSet<u128>| side.union(&common).copied().collect::<BTreeSet<u128>>();
+            let (theirs, ours) = (both(&theirs), both(&ours));
+            let (a, b) = (sketch(1024, theirs.iter().copied()), sketch(1024, ours.iter().copied()));
+            let mut decoder = decoder(surplus(theirs.len(), ours.len()));
+            let mut progress = Progress::Incomplete;
+            while progress == Progress::Incomplete {
+                let cells = decoder.length()..(decoder.length() + step).min(1024);
+                prop_assert!(!cells.is_empty(), "1024 cells are not enough for 120 differences");
+                progress = decoder.extend(&a.cells()[cells.clone()], &b.cells()[cells]);
+            }
+            prop_assert_eq!(progress, Progress::Complete);
+            let found = |side: Side| decoder.found().filter(move |found| found.1 == side).map(|found| found.0).collect::<BTreeSet<u128>>();
+            prop_assert_eq!(found(Side::Theirs), theirs.difference(&ours).copied().collect());
+            prop_assert_eq!(found(Side::Ours), ours.difference(&theirs).copied().collect());
+        }
+
+        #[test]
+        fn order_and_detours_leave_no_trace(items in prop::collection::btree_set(any::<u128>(), 0..40), passing in any::<u128>()) {
+            prop_assume!(!items.contains(&passing));
+            let straight = sketch(256, items.iter().copied());
+            let mut other = sketch(256, [passing]);
+            items.iter().rev().for_each(|item| other.insert(*item));
+            other.remove(passing);
+            prop_assert_eq!(straight, other);
+        }
+
+        #[test]
+        fn hostile_cells_end_after_as_many_items_as_cells(
+            cells in prop::collection::vec((any::<u128>(), any::<u64>(), prop_oneof![Just(0), Just(1), Just(u16::MAX), any::<u16>()]), 1..200),
+            pure in prop::collection::vec((any::<u128>(), any::<bool>()), 0..200),
+            surplus in any::<i64>(),
+            step in 1..64usize,
+        ) {
+            let mut cells: Vec<Cell> = cells.into_iter().map(|(items, checks, count)| Cell { items, checks, count }).collect();
+            // Cells that pass for single items, wherever they are.
+            for (cell, (item, positive)) in cells.iter_mut().zip(pure) {
+                let check = SketchHasher::new("test").tag(item).check;
+                *cell = Cell { items: item, checks: check, count: if positive { 1 } else { u16::MAX } };
+            }
+            let zeros = vec![Cell::default(); cells.len()];
+            let mut decoder = decoder(surplus.into());
+            for (theirs, ours) in cells.chunks(step).zip(zeros.chunks(step)) {
+                decoder.extend(theirs, ours);
+                prop_assert!(decoder.found().count() <= decoder.length());
+            }
+            decoder.estimate();
+        }
+    }
+
+    #[test]
+    fn cells_of_another_cluster_tell_nothing_of_its_items() {
+        let mut other = Sketch::new(SketchHasher::new("other"), 32);
+        other.insert(1);
+        other.insert(2);
+        let mut decoder = decoder(0);
+        assert_ne!(decoder.extend(other.cells(), sketch(32, [1, 3]).cells()), Progress::Complete);
+        assert!(decoder.found().all(|(_, side)| side == Side::Ours));
+    }
+
+    #[test]
+    fn cells_of_two_instants_are_a_contradiction() {
+        let rng = &mut ChaCha8Rng::seed_from_u64(1);
+        let mut caught = 0;
+        for _ in 0..100 {
+            let (theirs, ours) = sets(rng, 50, 30, 30);
+            let (before, mut after) = (sketch(1024, theirs), Sketch::new(SketchHasher::new("test"), 1024));
+            after.clone_from(&before);
+            after.insert(rng.random());
+            let ours = sketch(1024, ours);
+            let mut decoder = decoder(0);
+            decoder.extend(&before.cells()[..32], &ours.cells()[..32]);
+            caught += usize::from(decoder.extend(&after.cells()[32..], &ours.cells()[32..]) == Progress::Contradiction);
+        }
+        assert_eq!(caught, 100);
+    }
+
+    #[test]
+    fn an_item_is_in_about_sixteen_cells_and_in_the_first() {
+        let items = 2000;
+        let places: usize = (0..items)
+            .map(|item| {
+                let mut places = SketchHasher::new("test").tag(item).places;
+                assert_eq!(places.below(MAX_CELLS), Some(0));
+                1 + std::iter::from_fn(|| places.below(MAX_CELLS)).count()
+            })
+            .sum();
+        let mean = places * 100 / usize::try_from(items).unwrap();
+        assert!((1500..1660).contains(&mean), "{mean} hundredths");
+    }
+
+    #[test]
+    fn a_cell_holds_the_share_of_items_that_the_paper_says() {
+        let sketch = sketch(1000, 0..20_000);
+        for place in [1, 2, 8, 30, 98, 398] {
+            // 20,000 rho, within five standard deviations.
+            let expected = 40_000 / (place + 2);
+            let found = usize::from(sketch.cells()[place].count);
+            assert!(found.abs_diff(expected) <= 5 * expected.isqrt(), "cell {place}: {found} instead of {expected}");
+        }
+    }
+
+    #[test]
+    fn twelve_differences_decode_in_32_cells_in_97_of_100_cases() {
+        let rng = &mut ChaCha8Rng::seed_from_u64(2);
+        let decoded = (0..2000).filter(|n| decodes(rng, n % 12 + 1, 32)).count();
+        assert!(decoded >= 1940, "{decoded} of 2000");
+    }
+
+    #[test]
+    fn most_differences_decode_in_the_cells_planned() {
+        let rng = &mut ChaCha8Rng::seed_from_u64(3);
+        for (differences, runs) in [(20, 200), (100, 200), (200, 100), (600, 60), (2800, 20)] {
+            let decoded = (0..runs).filter(|_| decodes(rng, differences, cells_for(differences))).count();
+            assert!(decoded * 100 >= runs * 90, "{decoded} of {runs} with {differences} differences");
+        }
+        assert!(cells_for(2800) <= MAX_CELLS);
+    }
+
+    #[test]
+    fn the_size_of_a_difference_is_estimated_however_large() {
+        let rng = &mut ChaCha8Rng::seed_from_u64(4);
+        for (theirs, ours) in [(50, 50), (500, 100), (3000, 3000), (60_000, 10)] {
+            let (a, b) = sets(rng, 100, theirs, ours);
+            let mut decoder = decoder(surplus(theirs, ours));
+            decoder.extend(sketch(256, a).cells(), sketch(256, b).cells());
+            let (estimate, truth) = (decoder.estimate(), theirs + ours);
+            assert!(estimate.abs_diff(truth) * 3 < truth, "{estimate} instead of {truth}");
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! What nodes and their clients both take from the machine: time, random bytes, and connections with or without TLS.
+//!
+//! This crate is apart from the server's, so that a client builds no web server.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`clock`] | the operating system's time and random bytes |
+//! | [`stream`], [`address`] | a plain or TLS connection; whether an address is private |
+//! | [`tls`] | mutual TLS with the keys of nodes, and the authorities that this machine trusts |
+//! | [`admin_key`] | the credential in a node's data folder |
+
+pub mod address;
+pub mod admin_key;
+pub mod clock;
+pub mod stream;
+pub mod tls;
