@@ -139,7 +139,10 @@ export const keys = {
   title: 'Keys', lead: 'An access key works on all your nodes: in S3 clients, with curl, on the command line and on this page.',
   open: 'This node is open, so it needs no keys.', openHint: 'For a private server, start a node with a root key and a new data folder.',
   none: 'No keys yet.', create: 'New key', bucket: 'Bucket', everything: 'all buckets and files', rights: 'Rights',
-  presets: { 'read,write,delete': 'read, write and delete', read: 'read only', create: 'upload only', admin: 'everything, including settings' },
+  presets: {
+    'read,write,delete': 'read, write and delete', read: 'read only', create: 'upload only',
+    'read,write,delete,destroy,lock': 'backups with object lock', admin: 'everything, including settings',
+  },
   expires: 'Expires', never: 'never', periods: [[0, 'never'], [DAY, 'in 1 day'], [30 * DAY, 'in 30 days'], [365 * DAY, 'in 1 year']],
   states: { expired: 'expired', exposed: 'ended when a node was expelled' },
   created: (name) => `The key ${name}`, once: 'Copy the secret now. It is shown only once.', id: 'Key id', secret: 'Secret',

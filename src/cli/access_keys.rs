@@ -58,8 +58,9 @@ struct CreateArgs {
     /// Limit the key to this bucket, or to a prefix in it; can be repeated
     #[arg(long = "bucket", value_name = "BUCKET[/PREFIX]")]
     buckets: Vec<String>,
-    /// Rights, comma-separated: read, write, create (upload but not replace), delete, metrics, admin. Without a bucket,
-    /// they apply to each --bucket, or else to everything; can be repeated [default: read,write,delete]
+    /// Rights, comma-separated: read, write, create (upload but not replace), delete, destroy (remove versions), lock
+    /// (set object locks), metrics, admin. Without a bucket, they apply to each --bucket, or else to everything; can be
+    /// repeated [default: read,write,delete]
     #[arg(long, value_name = "RIGHTS[:BUCKET[/PREFIX]]")]
     may: Vec<String>,
     /// How long the key is valid, such as 90m, 24h or 365d [default: until it is revoked]

@@ -108,7 +108,7 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Keep earlier versions of a bucket's files, or allow public uploads; prints these settings
+    /// Keep earlier versions of a bucket's files, limit its locks, or allow public uploads; prints these settings
     Set(versions::SetArgs),
     /// Put a folder back to an earlier time, in a bucket that keeps versions; the same as `gossip-cdn restore --at`
     ///

@@ -15,7 +15,7 @@ use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_service::auth::Resource;
-use gossip_cdn_service::buckets::documents::{Policy, PublicUploads};
+use gossip_cdn_service::buckets::documents::{MaxRetention, Policy, PublicUploads};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::sites::SiteSettings;
 use gossip_cdn_service::{Error, Service};
@@ -65,6 +65,8 @@ pub(crate) struct BucketChange {
     /// For how long to keep overwritten and deleted objects: a number of days such as `30d`, or `forever`. `off` keeps no
     /// further versions.
     keep_versions: Option<String>,
+    /// The longest retention that anybody may give a version: a number of days such as `90d`. `none` removes the limit.
+    max_retention: Option<String>,
     /// Whether a key that may upload may also make its objects public, with the ACL `public-read`.
     public_uploads: Option<bool>,
     /// Whether the bucket is a site with releases, as `gossip-cdn publish` makes them. `public=false` ends that too.
@@ -216,6 +218,9 @@ impl BucketChange {
         }
         self.public_uploads.inspect(|is_allowed| config.set_document(is_allowed.then_some(&PublicUploads {})));
         self.keep_versions.as_deref().map_or(Ok(()), |text| versions::keep(config, text))?;
+        if let Some(text) = &self.max_retention {
+            config.set_document(versions::max_retention(text)?.as_ref());
+        }
         if self.public == Some(false) && config.is_public(&self.prefix) {
             return invalid("This prefix is inside a public bucket or prefix. Make the wider one private instead.");
         }
@@ -288,6 +293,7 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         site: bucket.config.document::<SiteSettings>().is_some(),
         site_names: service.sites.names(Some(&bucket.name)),
         keep_versions: versions::kept(&bucket.config),
+        max_retention: bucket.config.document().map_or_else(|| "none".to_owned(), |MaxRetention { days }| format!("{days}d")),
         public_prefixes: bucket.config.public_prefixes().into_iter().filter(|prefix| !prefix.is_empty()).collect(),
         name: bucket.name,
     })

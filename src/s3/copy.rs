@@ -109,14 +109,18 @@ fn check_conditions(call: &Call, source: &Found) -> Result<(), ApiError> {
     if is_modified(call, "x-amz-copy-source-", source)? { Ok(()) } else { Err(ApiError::precondition()) }
 }
 
-/// Opens the source of a copy, or a newer version that meets the conditions too. Returns its description, and the
-/// length and the bytes of the range that `range_of` chooses.
+/// Opens the source of a copy, or a newer version that the client may read and that meets the conditions too. Returns
+/// its description, and the length and the bytes of the range that `range_of` chooses.
 pub(super) async fn open_source(
     call: &Call,
     source: Found,
     range_of: impl Fn(&Payload) -> Result<Range<u64>, ApiError>,
 ) -> Result<(Payload, u64, impl Stream<Item = Result<Bytes, ApiError>> + Unpin), ApiError> {
-    let select = |found: &Found| check_conditions(call, found).and_then(|()| range_of(&found.payload)).map(|range| (range.clone(), range));
+    let select = |found: &Found| {
+        call.service.authorize_version(&call.principal(), found)?;
+        check_conditions(call, found)?;
+        range_of(&found.payload).map(|range| (range.clone(), range))
+    };
     let (found, range, opened) = call.service.read(source, select).await?;
     let length = range.end - range.start;
     Ok((found.payload, length, Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into())))))

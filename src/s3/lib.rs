@@ -178,9 +178,9 @@ operations! {
     versions::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput: Read on PartOfBucket;
     versions::put_object_lock_configuration(PutObjectLockConfigurationInput) -> PutObjectLockConfigurationOutput: Admin on Bucket;
     versions::get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput: Read on Object;
-    versions::put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput: Write on Object;
+    versions::put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput: Lock on Object;
     versions::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput: Read on Object;
-    versions::put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput: Write on Object;
+    versions::put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput: Lock on Object;
     list::list_objects(ListObjectsInput) -> ListObjectsOutput: Read on Listing;
     list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output: Read on Listing;
     list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput: Read on Listing;

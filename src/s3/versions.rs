@@ -1,6 +1,5 @@
 //! Implements versioning and object lock: their settings, retentions, legal holds, and the headers about a version.
 
-use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::Action;
@@ -194,9 +193,6 @@ pub(super) async fn get_object_legal_hold(call: &Call, input: dto::GetObjectLega
 pub(super) async fn put_object_legal_hold(call: &Call, input: dto::PutObjectLegalHoldInput) -> Answer<dto::PutObjectLegalHoldOutput> {
     let bucket = call.locking_bucket(&input.bucket).await?;
     let status = hold_entry(input.legal_hold.and_then(|hold| hold.status).as_ref().map_or("", dto::ObjectLockLegalHoldStatus::as_str))?;
-    if status == "OFF" {
-        call.may(Right::Destroy, Resource::Object(call.service.buckets.owner, &input.bucket, &input.key))?;
-    }
     let version = version_id(&input.key, input.version_id.as_deref())?;
     call.annotate(&bucket, &input.key, Action::Annotate { version, name: LEGAL_HOLD.to_owned(), value: Some(status) }).await
 }

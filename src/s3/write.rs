@@ -25,6 +25,7 @@ use gossip_cdn_store::Stored;
 use http1::StatusCode;
 use s3s::{S3Response, dto};
 
+use super::buckets::acl::acl_entry;
 use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
@@ -46,7 +47,7 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
     let headers = call.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     let lines = headers.filter(|(name, _)| !query.contains_key(*name)).chain(query.iter().map(|(name, value)| (name.as_str(), *value)));
     let mut object = objects::describe(bucket, key, lines)?;
-    object.system_metadata = annotations(call, &settings, key).await?;
+    object.system_metadata = annotations(call, settings, key).await?;
     if let Some((name, codings)) = object.headers.remove_entry("content-encoding") {
         // This coding belongs to the request, not to the object.
         let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
@@ -61,8 +62,8 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
     }
 }
 
-/// The ACL, the tags and the locks that an upload asks for.
-async fn annotations(call: &Call, bucket: &Bucket, key: &str) -> Result<Metadata, ApiError> {
+/// The ACL, the tags and the locks that an upload asks for, if its client may.
+async fn annotations(call: &Call, mut bucket: Bucket, key: &str) -> Result<Metadata, ApiError> {
     let tag = |(key, value): (Cow<'_, str>, Cow<'_, str>)| dto::Tag { key: Some(key.into_owned()), value: Some(value.into_owned()) };
     let tags = form_urlencoded::parse(call.wish("x-amz-tagging").unwrap_or_default().as_bytes()).map(tag).collect();
     let until = call.wish("x-amz-object-lock-retain-until-date").map(|date| dto::Timestamp::parse(dto::TimestampFormat::DateTime, date));
@@ -70,11 +71,13 @@ async fn annotations(call: &Call, bucket: &Bucket, key: &str) -> Result<Metadata
     let retention = call.retention_entry(call.wish("x-amz-object-lock-mode"), until.as_ref())?;
     let hold = call.wish("x-amz-object-lock-legal-hold").map(hold_entry).transpose()?;
     if retention.is_some() || hold.is_some() {
-        call.locking_bucket(&bucket.name).await?;
+        bucket = call.locking_bucket(&bucket.name).await?;
     }
-    let acl = call.acl_entry(bucket, key, call.wants_public(&bucket.config)?)?;
+    let acl = call.wants_public(&bucket.config)?.map(acl_entry);
     let entries = [(ACL, acl), (Tags::NAME, tags::entry(tags)?), (RETENTION, retention), (LEGAL_HOLD, hold)];
-    Ok(entries.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
+    let metadata = entries.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    call.service.authorize_new_version(&call.principal(), &bucket, key, &metadata)?;
+    Ok(metadata)
 }
 
 /// The bytes of a request, without their frames.

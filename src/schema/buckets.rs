@@ -35,6 +35,8 @@ pub struct BucketResponse {
     /// For how long overwritten and deleted objects are kept: `off`, a number of days such as `30d`, or `forever`
     /// unless other lifecycle rules say otherwise.
     pub keep_versions: String,
+    /// The longest retention that anybody may give a version: a number of days such as `90d`, or `none`.
+    pub max_retention: String,
     /// Whether the bucket is a site with releases, whose live release everybody may read under the site's host names.
     pub site: bool,
     /// The host names under which this node serves the bucket.

@@ -22,6 +22,7 @@
 //! |---|---|
 //! | `principal`, `credentials` | who sent a request, and how that is verified |
 //! | `keys`, `links`, `aliases` | issuing and revoking access keys and shared links |
+//! | `versions`, `publishing`, `locks` | the further rights to make an object public, or to lock it |
 //! | `throttle` | the limit on failed logins |
 //! | `denial` | the error messages |
 
@@ -30,11 +31,13 @@ mod credentials;
 mod denial;
 mod keys;
 mod links;
+mod locks;
 mod principal;
+mod publishing;
 mod throttle;
+mod versions;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record};
 pub use gossip_cdn_server::exposure::Exposure;
@@ -44,11 +47,10 @@ pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey}
 pub use self::denial::Denial;
 pub use self::keys::KeyRequest;
 pub use self::principal::{Principal, Shared};
+pub use self::publishing::is_public;
 pub use self::throttle::{FAILED_LOGINS, Throttle};
 use crate::barriers::Freshness;
-use crate::buckets::documents::PublicUploads;
 use crate::buckets::{Bucket, BucketConfig};
-use crate::objects::{ACL, PUBLIC_READ};
 use crate::read::Found;
 use crate::{Error, Service};
 
@@ -71,16 +73,6 @@ pub enum Resource<'a> {
     Object(OwnerId, &'a str, &'a str),
     /// The list of the objects under a prefix, by owner, bucket and prefix.
     Listing(OwnerId, &'a str, &'a str),
-}
-
-/// Whether everybody may read a version of an object, in a bucket with those settings.
-pub fn is_public(config: &BucketConfig, object: &Object) -> bool {
-    !object.is_archived()
-        && match object.system_metadata.get(ACL) {
-            Some(acl) if acl == PUBLIC_READ => !config.access_block().ignore_acls || config.is_public(&object.key),
-            Some(_) => false,
-            None => config.is_public(&object.key),
-        }
 }
 
 impl Service {
@@ -149,19 +141,6 @@ impl Service {
     /// Like [`Self::authorize`], for what needs a right even where objects are public, such as earlier versions.
     pub fn authorize_private(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<(), Error> {
         Ok(principal.check(right, resource).map(drop)?)
-    }
-
-    /// Checks that the principal may make the object of that key public.
-    pub fn authorize_publishing(&self, principal: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
-        let is_allowed = bucket.config.is_public(key) || bucket.config.document::<PublicUploads>().is_some();
-        if bucket.config.access_block().block_acls {
-            return Err(Denial::PublicAccessBlocked.into());
-        }
-        if is_allowed || self.allows(principal, Right::Admin, Resource::Bucket(&bucket.name)) {
-            Ok(())
-        } else {
-            Err(Denial::PublicUpload.into())
-        }
     }
 
     /// Whether the blob is in a bucket of another owner.

@@ -57,6 +57,8 @@ pub struct Buckets {
     blobs: Arc<Blobs>,
     /// Their owner.
     pub owner: OwnerId,
+    /// Reads the wall clock.
+    pub(crate) wall: fn() -> WallTime,
 }
 
 /// A bucket and its settings.
@@ -106,8 +108,8 @@ impl Service {
 
 impl Buckets {
     /// The buckets of the node's own owner.
-    pub fn new(store: Store, blobs: Blobs) -> Self {
-        Self { owner: own_owner(&store), store, blobs: Arc::new(blobs) }
+    pub fn new(store: Store, blobs: Blobs, wall: fn() -> WallTime) -> Self {
+        Self { owner: own_owner(&store), store, blobs: Arc::new(blobs), wall }
     }
 
     /// The buckets of another owner, which this node can only read.

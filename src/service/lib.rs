@@ -109,7 +109,7 @@ impl Service {
         wall: fn() -> WallTime,
     ) -> impl Fn() -> Self + Clone + Send {
         let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
-        let buckets = Buckets::new(store.clone(), blobs.clone());
+        let buckets = Buckets::new(store.clone(), blobs.clone(), wall);
         let health =
             DataHealth::new(FileChecker { store: store.clone(), driver: driver.clone(), owner: buckets.owner, wall }, tasks.clone());
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);

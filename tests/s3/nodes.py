@@ -55,6 +55,14 @@ def send(method, url, body=None, headers=()):
     return answer
 
 
+def post(form, body, **fields):
+    """Sends a presigned form with that file, as a page of another origin would. Returns the status."""
+    parts = [f'name="{name}"\r\n\r\n{value}'.encode() for name, value in (form["fields"] | fields).items()]
+    parts.append(b'name="file"; filename="a.txt"\r\n\r\n' + body)
+    whole = b"".join(b"--end\r\nContent-Disposition: form-data; " + part + b"\r\n" for part in parts) + b"--end--\r\n"
+    return send("POST", form["url"], whole, {"Content-Type": "multipart/form-data; boundary=end", "Origin": "https://example.org"}).status
+
+
 def signed(method, url, headers=(), key=KEY, secret=SECRET):
     """Those headers, with a signature of version 4."""
     request = AWSRequest(method, url, {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **dict(headers)})

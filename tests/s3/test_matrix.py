@@ -31,6 +31,7 @@ KEYS = [
     *itertools.product(["bucket"], ["read", "write", "create", "delete", "admin"]),
     *itertools.product(["prefix"], ["read", "write", "create", "delete"]),
     ("everywhere", "destroy"),
+    ("prefix", "lock"),
     ("other-prefix", "read,write,delete"),
     ("other-bucket", "admin"),
 ]
@@ -38,6 +39,7 @@ WHOLE = "everywhere bucket"
 COVERING = WHOLE + " prefix"
 INSIDE = COVERING + " other-prefix"
 READ, WRITE, CREATE, DELETE = "read admin", "write admin", "create write admin", "delete admin"
+LOCK = "lock admin"
 ANY = "read create write delete admin"
 
 
@@ -55,7 +57,7 @@ class Row(NamedTuple):
 
 
 def every_key(arguments, outcome):
-    return Row(arguments, ANY + " metrics destroy", " ".join(PLACES), outcome=outcome)
+    return Row(arguments, ANY + " metrics destroy lock", " ".join(PLACES), outcome=outcome)
 
 
 def setting(name, missing, argument, outcome):
@@ -101,9 +103,9 @@ OPERATIONS = {
     "PutObjectTagging": Row("bucket key tags", WRITE, COVERING),
     "DeleteObjectTagging": Row("bucket key", WRITE, COVERING),
     "GetObjectRetention": Row("bucket key", READ, COVERING, PUBLIC, outcome="InvalidRequest"),
-    "PutObjectRetention": Row("bucket key retention", WRITE, COVERING, outcome="InvalidRequest"),
+    "PutObjectRetention": Row("bucket key retention", LOCK, COVERING, outcome="InvalidRequest"),
     "GetObjectLegalHold": Row("bucket key", READ, COVERING, PUBLIC, outcome="InvalidRequest"),
-    "PutObjectLegalHold": Row("bucket key hold", WRITE, COVERING, outcome="InvalidRequest"),
+    "PutObjectLegalHold": Row("bucket key hold", LOCK, COVERING, outcome="InvalidRequest"),
     "PutBucketVersioning": Row("bucket versioning", "admin", WHOLE, outcome="MalformedXML"),
     "PutObjectLockConfiguration": Row("bucket lock", "admin", WHOLE, outcome="InvalidBucketState"),
     "GetBucketPolicyStatus": Row("bucket", READ, WHOLE),

@@ -4,7 +4,7 @@ import io
 import json
 import zipfile
 
-from nodes import Node, WithBucket, client, send, signed
+from nodes import Node, WithBucket, client, post, send, signed
 
 
 class Readers(WithBucket):
@@ -39,6 +39,22 @@ class Readers(WithBucket):
         uploader.put_object(**self.at, ACL="public-read")
         self.assertEqual(self.status("/key"), 200)
 
+    def test_a_key_cannot_publish_what_it_may_not_read(self):
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?public_uploads=true&public=true&prefix=www/")
+        writer = client(self.a.url, *self.a.issue(f"write:{self.bucket}"))
+        copy = {"Bucket": self.bucket, "Key": "www/copy"}
+        part = copy | {"UploadId": writer.create_multipart_upload(**copy)["UploadId"], "PartNumber": 1}
+        for key in "key", "www/key":
+            at = {"Bucket": self.bucket, "Key": key}
+            self.a.s3.put_object(**at, Body=b"secret", ACL="private")
+            self.refused("AccessDenied", writer.put_object_acl, **at, ACL="public-read")
+            self.refused("AccessDenied", writer.copy_object, **at, CopySource=at, ACL="public-read", MetadataDirective="REPLACE")
+            self.refused("AccessDenied", writer.copy_object, **copy, CopySource=at)
+            self.refused("AccessDenied", writer.upload_part_copy, **part, CopySource=at)
+            self.assertEqual(self.status(f"/{key}"), 401)
+        client(self.a.url, *self.a.issue(f"read,write:{self.bucket}")).put_object_acl(**self.at, ACL="public-read")
+        self.assertEqual(send("GET", self.url).data, b"secret")
+
     def test_a_policy_opens_prefixes_and_any_other_is_refused(self):
         allow = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{self.bucket}/img/*"}
         put = lambda statement: self.a.s3.put_bucket_policy(Bucket=self.bucket, Policy=json.dumps({"Statement": [statement]}))
@@ -62,32 +78,26 @@ class Readers(WithBucket):
 
 
 class Forms(WithBucket):
-    def post(self, form, body, **fields):
-        parts = [f'name="{name}"\r\n\r\n{value}'.encode() for name, value in (form["fields"] | fields).items()]
-        parts.append(b'name="file"; filename="a.txt"\r\n\r\n' + body)
-        whole = b"".join(b"--end\r\nContent-Disposition: form-data; " + part + b"\r\n" for part in parts) + b"--end--\r\n"
-        return send("POST", form["url"], whole, {"Content-Type": "multipart/form-data; boundary=end", "Origin": "https://example.org"}).status
-
     def test_a_form_is_stored_only_within_its_policy(self):
         for version in "s3v4", "s3":
             signer = client(self.a.url, signature_version=version)
             form = signer.generate_presigned_post(self.bucket, "in/${filename}", Conditions=[["content-length-range", 2, 20 << 20]])
             forged = {"x-amz-signature" if version == "s3v4" else "signature": "0" * 64}
-            refused = [self.post(form, b"12", key="out"), self.post(form, b"12", acl="public-read"), self.post(form, b"12", **forged)]
-            self.assertEqual((refused, self.post(form, b"1"), self.post(form, bytes(1 + (20 << 20)))), ([403] * 3, 400, 400))
-            self.assertEqual((self.keys(), self.post(form, bytes(20 << 20)), len(self.read("in/a.txt"))), ([], 204, 20 << 20))
+            refused = [post(form, b"12", key="out"), post(form, b"12", acl="public-read"), post(form, b"12", **forged)]
+            self.assertEqual((refused, post(form, b"1"), post(form, bytes(1 + (20 << 20)))), ([403] * 3, 400, 400))
+            self.assertEqual((self.keys(), post(form, bytes(20 << 20)), len(self.read("in/a.txt"))), ([], 204, 20 << 20))
             self.a.s3.delete_object(Bucket=self.bucket, Key="in/a.txt")
 
     def test_the_query_of_a_form_asks_for_nothing(self):
         form = self.a.s3.generate_presigned_post(self.bucket, "key")
         query = "?X-Amz-Signature=0&X-Amz-Expires=5&X-Amz-SignedHeaders=host&x-amz-acl=public-read"
-        self.assertEqual((self.post(form | {"url": form["url"] + query}, b"1"), self.keys()), (400, []))
+        self.assertEqual((post(form | {"url": form["url"] + query}, b"1"), self.keys()), (400, []))
 
     def test_a_form_needs_a_live_signature_by_a_key_that_may_upload(self):
         reader = client(self.a.url, *self.a.issue("read")).generate_presigned_post(self.bucket, "key")
         expired = self.a.s3.generate_presigned_post(self.bucket, "key", ExpiresIn=-1)
         unsigned = {"url": expired["url"], "fields": {"key": "key"}}
-        self.assertEqual([self.post(form, b"1") for form in (reader, expired, unsigned)], [403] * 3)
+        self.assertEqual([post(form, b"1") for form in (reader, expired, unsigned)], [403] * 3)
 
 
 class Wishes(WithBucket):

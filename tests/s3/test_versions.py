@@ -5,11 +5,16 @@ import subprocess
 import time
 from datetime import datetime, timedelta, timezone
 
-from nodes import Node, WithBucket, client, eventually, send
+from nodes import Node, WithBucket, client, eventually, post, send
 
 
-def tomorrow():
-    return datetime.now(timezone.utc) + timedelta(days=1)
+def in_days(days):
+    return datetime.now(timezone.utc) + timedelta(days=days)
+
+
+def locked(mode, days):
+    """The arguments of an upload with that retention."""
+    return {"ObjectLockMode": mode, "ObjectLockRetainUntilDate": in_days(days)}
 
 
 def command(node, *arguments):
@@ -79,6 +84,13 @@ class Versions(WithVersions):
         self.refused("AccessDenied", stranger.get_object, **self.at, VersionId=old)
         self.refused("AccessDenied", stranger.list_object_versions, Bucket=self.bucket)
 
+    def test_a_key_that_may_not_read_cannot_uncover_an_earlier_version(self):
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        self.put(b"secret")
+        blind = client(self.a.url, *self.a.issue(f"write,delete,destroy:{self.bucket}"))
+        self.refused("AccessDenied", blind.delete_object, **self.at, VersionId=self.put(b"public"))
+        self.assertEqual(send("GET", self.url).data, b"public")
+
     def test_restore_puts_a_folder_back_and_can_be_repeated(self):
         self.assertIn("keep-versions=30d", command(self.a, "bucket", "set", self.bucket, "--keep-versions", "30d"))
         for key in "in/changed", "in/deleted", "in/same", "out":
@@ -108,8 +120,69 @@ class Locks(WithVersions):
         super().setUp()
         self.a.s3.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
 
+    def set_default(self, mode, days):
+        rule = {"DefaultRetention": {"Mode": mode, "Days": days}}
+        self.a.s3.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+
+    def key_that_may(self, rights):
+        return client(self.a.url, *self.a.issue(f"{rights}:{self.bucket}"))
+
+    def refuses_every_upload(self, s3, lock):
+        self.refused("AccessDenied", s3.put_object, **self.at, **lock)
+        self.refused("AccessDenied", s3.create_multipart_upload, **self.at, **lock)
+        self.refused("AccessDenied", s3.copy_object, Bucket=self.bucket, Key="copy", CopySource=self.at, **lock)
+
+    def test_locking_needs_the_lock_right(self):
+        self.put(b"kept")
+        writer, locker = self.key_that_may("read,write,delete,destroy"), self.key_that_may("lock")
+        for lock in locked("GOVERNANCE", 1), {"ObjectLockLegalHoldStatus": "ON"}:
+            self.refuses_every_upload(writer, lock)
+        retention = {"Mode": "COMPLIANCE", "RetainUntilDate": in_days(1)}
+        self.refused("AccessDenied", writer.put_object_retention, **self.at, Retention=retention)
+        self.refused("AccessDenied", writer.put_object_legal_hold, **self.at, LegalHold={"Status": "ON"})
+        locker.put_object_retention(**self.at, Retention=retention)
+        locker.put_object_legal_hold(**self.at, LegalHold={"Status": "ON"})
+        for s3 in writer, locker:
+            self.refused("AccessDenied", s3.put_object_legal_hold, **self.at, LegalHold={"Status": "OFF"})
+        self.key_that_may("lock,destroy").put_object_legal_hold(**self.at, LegalHold={"Status": "OFF"})
+
+    def test_a_form_locks_only_with_the_lock_right(self):
+        hold = {"x-amz-object-lock-legal-hold": "ON"}
+        for rights, status in ("write", 403), ("write,lock", 204):
+            form = self.key_that_may(rights).generate_presigned_post(self.bucket, "key", dict(hold), [hold])
+            self.assertEqual(post(form, b"held"), status)
+
+    def test_the_native_api_repeats_a_lock_only_with_the_lock_right(self):
+        self.put(b"held", ObjectLockLegalHoldStatus="ON")
+        key = {"Authorization": "Bearer " + ":".join(self.a.issue(f"read,write:{self.bucket}"))}
+        found = send("HEAD", self.url, None, key).headers
+        refusal = send("PUT", f"{self.a.url}/blobs/{found['Blob']}?from_version={found['Version']}", None, key)
+        self.assertEqual((refusal.status, b"lock right" in refusal.data), (403, True))
+
+    def test_the_default_retention_is_a_minimum_without_the_lock_right(self):
+        self.set_default(mode="COMPLIANCE", days=30)
+        self.put(b"source")
+        writer = self.key_that_may("read,write")
+        for lock in locked("GOVERNANCE", 30), locked("COMPLIANCE", 29), locked("COMPLIANCE", 9999):
+            self.refuses_every_upload(writer, lock)
+        for s3, asked, least in (writer, 29.99, 29.999), (writer, 60, 59.999), (self.key_that_may("write,lock"), 1, 0.999):
+            earliest = in_days(least)
+            s3.put_object(**self.at, **locked("COMPLIANCE", asked))
+            until = self.b.s3.head_object(**self.at)["ObjectLockRetainUntilDate"]
+            self.assertTrue(earliest < until < in_days(least + 0.002), until)
+
+    def test_no_key_exceeds_the_longest_retention_of_a_bucket(self):
+        self.assertIn("max-retention=90d", command(self.a, "bucket", "set", self.bucket, "--max-retention", "90d"))
+        self.put(b"kept", **locked("COMPLIANCE", 90))
+        self.refuses_every_upload(self.b.s3, locked("GOVERNANCE", 91))
+        longer = {"Mode": "COMPLIANCE", "RetainUntilDate": in_days(91)}
+        self.refused("AccessDenied", self.b.s3.put_object_retention, **self.at, Retention=longer)
+        self.refused("InvalidBucketState", self.set_default, mode="COMPLIANCE", days=91)
+        command(self.a, "bucket", "set", self.bucket, "--max-retention", "none")
+        self.b.s3.put_object_retention(**self.at, Retention=longer)
+
     def test_nobody_ends_a_retention_in_compliance_mode(self):
-        version = self.put(b"kept", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=tomorrow())
+        version = self.put(b"kept", **locked("COMPLIANCE", 1))
         for _ in "current", "replaced":
             at = self.at | {"VersionId": version, "BypassGovernanceRetention": True}
             self.refused("AccessDenied", self.b.s3.delete_object, **at)
@@ -119,8 +192,7 @@ class Locks(WithVersions):
         self.assertEqual(self.read(VersionId=version), b"kept")
 
     def test_only_an_admin_who_asks_overrides_the_default_governance(self):
-        rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
-        self.a.s3.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+        self.set_default(mode="GOVERNANCE", days=1)
         at = self.at | {"VersionId": self.put(b"kept")}
         self.refused("AccessDenied", self.b.s3.delete_object, **at)
         self.refused("AccessDenied", client(self.b.url, *self.b.issue("delete,destroy")).delete_object, **at, BypassGovernanceRetention=True)

@@ -22,6 +22,9 @@ pub(super) struct SetArgs {
     /// Keep overwritten and deleted files for this long, such as 30d, or "forever". "off" keeps no further versions
     #[arg(long, value_name = "DAYS")]
     keep_versions: Option<String>,
+    /// Refuse object locks that last longer than this, such as 90d. "none" removes the limit
+    #[arg(long, value_name = "DAYS")]
+    max_retention: Option<String>,
     /// Whether a key that may upload may also make its objects public, with the ACL public-read
     #[arg(long, value_name = "true|false")]
     public_uploads: Option<bool>,
@@ -46,13 +49,19 @@ fn time(text: &str) -> Result<Timestamp, jiff::Error> {
     text.parse().or_else(|_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?))
 }
 
-pub(super) async fn set(
-    screen: &Screen,
-    SetArgs { bucket, keep_versions, public_uploads, connection }: SetArgs,
-) -> Result<(), CommandError> {
-    let settings = [("keep_versions", keep_versions), ("public_uploads", public_uploads.map(|allowed| allowed.to_string()))];
-    let bucket = show_or_change(screen, connection, &bucket, &settings).await?;
-    screen.line(&format!("keep-versions={} public-uploads={}", text_of(&bucket, "keep_versions"), bucket["public_uploads"]))
+pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), CommandError> {
+    let settings = [
+        ("keep_versions", arguments.keep_versions),
+        ("max_retention", arguments.max_retention),
+        ("public_uploads", arguments.public_uploads.map(|allowed| allowed.to_string())),
+    ];
+    let bucket = show_or_change(screen, arguments.connection, &arguments.bucket, &settings).await?;
+    screen.line(&format!(
+        "keep-versions={} max-retention={} public-uploads={}",
+        text_of(&bucket, "keep_versions"),
+        text_of(&bucket, "max_retention"),
+        bucket["public_uploads"]
+    ))
 }
 
 pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, connection }: RestoreArgs) -> Result<(), CommandError> {

@@ -354,6 +354,7 @@ async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -
     // The response describes the restored version, which the client has not sent.
     [Right::Write, Right::Read].into_iter().try_for_each(|right| auth::check(request, right, Resource::Blob(blob)))?;
     let version = version.parse::<VersionId>()?;
+    service.authorize_rewrite(&auth::principal(request), blob, version)?;
     let options = options(request.headers(), copies)?;
     let client_timeout = service.settings.client_timeout;
     while let Some(chunk) = body.next().await {

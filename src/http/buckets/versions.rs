@@ -9,6 +9,7 @@ use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse, 
 use gossip_cdn_schema::time::parse_rfc3339;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
+use gossip_cdn_service::buckets::documents::MaxRetention;
 use gossip_cdn_service::buckets::versions::Reverted;
 use gossip_cdn_service::lifecycle::Lifecycle;
 use gossip_cdn_service::{Error, Service};
@@ -139,7 +140,7 @@ pub(super) fn keep(config: &mut BucketConfig, text: &str) -> Result<(), Error> {
         config.versioning = config.versioning.map(|_| Versioning::Suspended);
         return Ok(());
     }
-    let days = text.strip_suffix('d').and_then(|days| days.parse().ok()).filter(|days| (1..=36_500).contains(days));
+    let days = days_in(text).map(Into::into);
     if days.is_none() && text != "forever" {
         return Err(Error::Invalid("bad-settings", "keep_versions must be a number of days such as 30d, forever, or off.".to_owned()));
     }
@@ -157,4 +158,18 @@ pub(super) fn kept(config: &BucketConfig) -> String {
         Some(days) => format!("{days}d"),
         None => "forever".to_owned(),
     }
+}
+
+/// Parses the setting `max_retention`.
+pub(super) fn max_retention(text: &str) -> Result<Option<MaxRetention>, Error> {
+    match days_in(text) {
+        Some(days) => Ok(Some(MaxRetention { days })),
+        None if text == "none" => Ok(None),
+        None => Err(Error::Invalid("bad-settings", "max_retention must be a number of days such as 90d, or none.".to_owned())),
+    }
+}
+
+/// Parses a period such as `30d`, of at most a hundred years.
+fn days_in(text: &str) -> Option<u16> {
+    text.strip_suffix('d')?.parse().ok().filter(|days| (1..=36_500).contains(days))
 }

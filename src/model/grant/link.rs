@@ -2,7 +2,7 @@
 //!
 //! 1. A link carries a token that a node has signed. No node stores the token. All nodes of the same owner can verify
 //!    it, so a new link works on all of them immediately.
-//! 2. The token contains the GUID of the shared blob or folder, which must match the rest of the URL.
+//! 2. The token identifies the shared blob or folder, which must match the rest of the URL.
 //! 3. The token names the key that created the link. The link stops working when that key does.
 //! 4. Each link also has an id, by which it can be revoked on its own.
 
@@ -40,7 +40,7 @@ pub enum Creator {
 /// The signed contents of a link's token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkClaims {
-    /// The GUID of the shared blob, or of the shared folder's bucket and prefix.
+    /// The GUID of the shared blob. For an object or a folder, a hash of its GUID and its bucket's incarnation.
     pub target: BlobId,
     /// When the link expires.
     pub until: WallTime,

@@ -38,8 +38,10 @@ pub enum Right {
     Metrics,
     /// Change settings, and manage members and keys. Includes all other rights.
     Admin,
-    /// Remove versions for good, in a bucket with versioning, and end legal holds.
+    /// Remove versions for good, in a bucket with versioning, and, with [`Self::Lock`], end legal holds.
     Destroy,
+    /// Set retentions and legal holds.
+    Lock,
 }
 
 /// One or more rights, and the place where they apply.
@@ -58,7 +60,7 @@ pub struct KeyScope(Vec<Permission>);
 
 impl Right {
     /// Every right.
-    pub const ALL: [Self; 7] = [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin, Self::Destroy];
+    pub const ALL: [Self; 8] = [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin, Self::Destroy, Self::Lock];
 
     /// The right's name in JSON and on the command line.
     pub fn name(self) -> &'static str {
@@ -70,6 +72,7 @@ impl Right {
             Self::Metrics => "metrics",
             Self::Admin => "admin",
             Self::Destroy => "destroy",
+            Self::Lock => "lock",
         }
     }
 
@@ -83,7 +86,7 @@ impl Permission {
         let wider = match right {
             Right::Create => Right::Write,
             Right::Metrics => Right::Read,
-            Right::Read | Right::Write | Right::Delete | Right::Admin | Right::Destroy => right,
+            Right::Read | Right::Write | Right::Delete | Right::Admin | Right::Destroy | Right::Lock => right,
         };
         self.rights & (right.bit() | wider.bit() | Right::Admin.bit()) != 0
     }
@@ -151,7 +154,7 @@ impl FromStr for Permission {
             let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
             right
                 .map(|right| rights | right.bit())
-                .ok_or_else(|| NameError::new(name, "a right: read, write, create, delete, destroy, metrics or admin"))
+                .ok_or_else(|| NameError::new(name, "a right: read, write, create, delete, destroy, lock, metrics or admin"))
         })?;
         let Some(place) = place else { return Ok(Self { rights, within: None }) };
         let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
@@ -201,7 +204,7 @@ mod tests {
             ["read", "write", "create", "delete", "metrics"].map(allowed),
             ["read,metrics", "write,create", "create", "delete", "metrics"]
         );
-        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy");
+        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy,lock");
         assert_eq!(allowed("admin:photos"), "");
     }
 

@@ -4,8 +4,8 @@
 
 use gossip_cdn_protocol::model::object::edit::Action;
 use gossip_cdn_service::auth::{Denial, Resource, is_public};
+use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::buckets::documents::PublicAccessBlock;
-use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::objects::{ACL, PRIVATE, PUBLIC_READ};
 use s3s::{S3Response, dto};
 
@@ -42,14 +42,6 @@ impl Call {
         if is_supported { Ok(Some(!others.is_empty())) } else { Err(unsupported()) }
     }
 
-    /// The entry that gives an object of that key the wanted ACL, if the client may ask for it.
-    pub(crate) fn acl_entry(&self, bucket: &Bucket, key: &str, is_public: Option<bool>) -> Result<Option<String>, ApiError> {
-        if is_public == Some(true) {
-            self.service.authorize_publishing(&self.principal(), bucket, key)?;
-        }
-        Ok(is_public.map(|is_public| if is_public { PUBLIC_READ } else { PRIVATE }.to_owned()))
-    }
-
     fn grants(&self, is_public: bool) -> Option<Vec<dto::Grant>> {
         let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
             grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
@@ -58,6 +50,11 @@ impl Call {
         let public = is_public.then(|| grant("Group", dto::Owner::default(), Some(EVERYBODY.to_owned()), "READ"));
         Some(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
     }
+}
+
+/// The entry of an object's system metadata that makes it public or private.
+pub(crate) fn acl_entry(is_public: bool) -> String {
+    if is_public { PUBLIC_READ } else { PRIVATE }.to_owned()
 }
 
 fn unsupported() -> ApiError {
@@ -90,7 +87,7 @@ pub(crate) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -
 pub(crate) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
     call.service.barriers.before_read(call.freshness(), Resource::Bucket(&input.bucket)).await?;
     let bucket = call.bucket(&input.bucket).await?;
-    let value = call.acl_entry(&bucket, &input.key, call.sets_public(&bucket.config, input.access_control_policy)?)?;
+    let value = call.sets_public(&bucket.config, input.access_control_policy)?.map(acl_entry);
     let version = version_id(&input.key, input.version_id.as_deref())?;
     let current =
         call.service.buckets.object(&input.bucket, &input.key)?.and_then(|(_, payload)| payload.object).map(|object| object.version_id());

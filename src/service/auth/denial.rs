@@ -2,6 +2,7 @@
 
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::lock::Retention;
 use gossip_cdn_schema::time::rfc3339;
 
 use crate::ErrorKind;
@@ -27,6 +28,12 @@ pub enum Denial {
     PublicAccessBlocked,
     /// The client may upload an object, but not make it public.
     PublicUpload,
+    /// The change would make bytes public that the client may not read.
+    Disclosure,
+    /// The client's key lacks the lock right, and asks for another mode or an earlier end than this default retention.
+    NotDefaultRetention(Retention),
+    /// The retention is longer than the bucket allows, which is that many days.
+    RetentionTooLong(u16),
     /// A retention or a legal hold protects the version.
     Locked,
     /// Only the root key and the admin key may do this.
@@ -61,7 +68,9 @@ impl Denial {
                 "key-exposed",
                 "This key is no longer valid, because a node that knew its secret was expelled. Ask for a new one.",
             ),
-            Self::Link(Invalid::Unknown) => forbidden("link", "This link is not valid. Check that you have copied all of it."),
+            Self::Link(Invalid::Unknown) => {
+                forbidden("link", "This link is not valid. Check that you have copied all of it, or ask its sender for a new one.")
+            }
             Self::Link(Invalid::Foreign) => {
                 forbidden("link-foreign", "This link was created for another server. Ask its sender for a new one.")
             }
@@ -71,6 +80,32 @@ impl Denial {
             Self::Link(Invalid::Revoked | Invalid::Exposed) => {
                 forbidden("link-revoked", "This link was revoked. Ask its sender for a new one.")
             }
+            Self::Lacks(Right::Lock) => forbidden(
+                "right",
+                "This retention or legal hold needs the lock right. Issue a key that has it, for example with `gossip-cdn key create \
+                 --may read,write,delete,lock:BUCKET`.",
+            ),
+            Self::NotDefaultRetention(Retention { mode, until }) => {
+                let sentence = format!(
+                    "This bucket keeps a new version in {} mode until at least {}. Ask for that or for no retention, or use a key \
+                     with the lock right.",
+                    mode.name(),
+                    rfc3339(until)
+                );
+                forbidden("right", &sentence)
+            }
+            Self::RetentionTooLong(days) => {
+                let sentence = format!(
+                    "This bucket allows a retention of at most {days} days. Choose an earlier date, or raise the limit with \
+                     `gossip-cdn bucket set BUCKET --max-retention DAYS`."
+                );
+                forbidden("retention-too-long", &sentence)
+            }
+            Self::Disclosure => forbidden(
+                "right",
+                "This could make existing content public, so it also needs the read right. Use a key that has it, or set the ACL \
+                 with the upload.",
+            ),
             Self::Lacks(right) => {
                 let sentence =
                     format!("This key does not have the {} right here. Check its permissions, and which buckets they name.", right.name());

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::model::object::archive::{VERSIONING, Versioning};
-use gossip_cdn_protocol::model::object::lock::LockSettings;
+use gossip_cdn_protocol::model::object::lock::{DAY, LockSettings};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::writes::consistency::{self, CONSISTENCY, EVENTUAL, INCARNATION};
 use gossip_cdn_protocol::{BlobId, Stamp, StoreError, VectorClock, WallTime};
 use gossip_cdn_store::Store;
 
-use super::documents::{Document, Policy, PublicAccessBlock};
+use super::documents::{Document, MaxRetention, Policy, PublicAccessBlock};
 use crate::Error;
 use crate::auth::Denial;
 use crate::sites::SiteSettings;
@@ -143,9 +143,16 @@ impl BucketConfig {
             refuse("Only a strong bucket can be a site with releases.")
         } else if self.document::<LockSettings>().is_some() && !self.keeps_versions() {
             refuse("Object lock needs versioning to be enabled, and to stay so.")
+        } else if self.default_retention_is_too_long() {
+            refuse("The default retention cannot be longer than the bucket's longest retention. Shorten it, or raise --max-retention.")
         } else {
             Ok(())
         }
+    }
+
+    fn default_retention_is_too_long(&self) -> bool {
+        let default = self.document::<LockSettings>().and_then(|settings| settings.retention(WallTime(0)));
+        default.zip(self.document::<MaxRetention>()).is_some_and(|(default, longest)| default.until.0 > u64::from(longest.days) * DAY)
     }
 
     /// Resolves concurrent changes. An object is public or listable only if both say so. The lower quota applies.

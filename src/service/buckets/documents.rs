@@ -46,6 +46,13 @@ pub struct PublicAccessBlock {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct PublicUploads {}
 
+/// The longest retention that anybody may give a version, counted from the time of the request.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct MaxRetention {
+    /// Its length.
+    pub days: u16,
+}
+
 /// Present if a client has asked for encryption by default. The disks provide it, for all buckets.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Encryption {}
@@ -105,5 +112,6 @@ documents! {
     CorsRules: "cors",
     crate::sites::SiteSettings: "site",
     LockSettings: LOCK,
+    MaxRetention: "max-retention",
     crate::lifecycle::Lifecycle: gossip_cdn_protocol::model::object::LIFECYCLE,
 }

@@ -33,8 +33,9 @@ pub enum RequiredBucket {
 
 impl Buckets {
     /// Publishes a payload under the key that it names, even if the client disconnects.
-    pub async fn put(&self, arrived: Arrived, options: WriteOptions, required: RequiredBucket) -> Result<Written, Error> {
-        let object = arrived.object.as_deref().ok_or_else(|| Error::internal("an upload into a bucket names no key"))?;
+    pub async fn put(&self, mut arrived: Arrived, options: WriteOptions, required: RequiredBucket) -> Result<Written, Error> {
+        let object = arrived.object.as_mut().ok_or_else(|| Error::internal("an upload into a bucket names no key"))?;
+        self.enforce_default_retention(&arrived.author, object)?;
         let (blob, bucket, author) = (self.id(&object.bucket, &object.key), object.bucket.clone(), arrived.author.clone());
         let buckets = self.clone();
         let publishing = async move {

@@ -17,7 +17,6 @@ use super::{Bucket, Buckets, RequiredBucket};
 use crate::auth::{Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
-use crate::objects::{ACL, PUBLIC_READ};
 use crate::read::Found;
 use crate::{Error, Service};
 
@@ -117,8 +116,8 @@ impl Service {
         Ok(if self.driver.needs_no_barrier() { (self.wall)() } else { WallTime(told) })
     }
 
-    /// Edits the versions of a key. The caller has checked the right to delete or to replace it. Destroying a version
-    /// also needs the destroy right, and `bypasses_governance` the admin right.
+    /// Edits the versions of a key. The caller has checked the right to delete or to replace it, and this checks the
+    /// further rights that the action needs. `bypasses_governance` counts only with the admin right.
     pub async fn edit(
         &self,
         author: &Principal,
@@ -126,9 +125,8 @@ impl Service {
         (action, bypasses_governance): (Action, bool),
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        if matches!(action, Action::Destroy(_)) {
-            self.authorize(author, Right::Destroy, Resource::Object(self.buckets.owner, &bucket.name, key))?;
-        } else {
+        self.authorize_edit(author, bucket, key, &action)?;
+        if !matches!(action, Action::Destroy(_)) {
             self.blobs.quotas.charge(author, RECORD_OVERHEAD).await?;
         }
         let mut clearance = Clearance::default();
@@ -165,23 +163,13 @@ impl Service {
         let bucket = self.versioned_bucket(&freshness, bucket).await?;
         let versions = self.buckets.versions_of(&bucket.name, key)?;
         let wanted = versions.iter().find(|version| version.id == id && !version.is_marker).ok_or(Error::UnknownVersion)?;
-        let action = self.reverting_to(author, &bucket, wanted)?;
-        self.edit(author, (&bucket, key), (action, false), &WriteOptions::default()).await.map(drop)
+        self.edit(author, (&bucket, key), (Action::Revert(wanted.id), false), &WriteOptions::default()).await.map(drop)
     }
 
     async fn versioned_bucket(&self, freshness: &Freshness, name: &str) -> Result<Bucket, Error> {
         let why = "This bucket does not keep versions. `gossip-cdn bucket set BUCKET --keep-versions 30d` keeps them from now on.";
         let bucket = Some(self.buckets.find(freshness, name).await?).filter(|bucket| bucket.config.keeps_versions());
         bucket.ok_or_else(|| Error::Conflict("no-versions", why.to_owned()))
-    }
-
-    /// The action that brings a version back. If that version was public, the author must be allowed to publish.
-    fn reverting_to(&self, author: &Principal, bucket: &Bucket, version: &ListedObject) -> Result<Action, Error> {
-        let object = self.content(bucket, version)?.and_then(|payload| payload.object);
-        if object.is_some_and(|object| object.system_metadata.get(ACL).is_some_and(|acl| acl == PUBLIC_READ)) {
-            self.authorize_publishing(author, bucket, &version.key)?;
-        }
-        Ok(Action::Revert(version.id))
     }
 
     /// Returns what it has done; `None` if the key is as it was.
@@ -194,7 +182,7 @@ impl Service {
             (Some(then), Some(now)) if then.hash == now.hash && self.content(bucket, then)? == self.content(bucket, now)? => {
                 return Ok(None);
             }
-            (Some(then), _) => self.reverting_to(author, bucket, then)?,
+            (Some(then), _) => Action::Revert(then.id),
         };
         self.edit(author, (bucket, key), (action.clone(), false), &WriteOptions::default()).await.map(|_| Some(action))
     }

@@ -1,0 +1,117 @@
+//! Who may set which retention. Nobody can end a retention in compliance mode, so a wrong one is refused beforehand.
+//!
+//! 1. No retention may be longer than the [`MaxRetention`] of its bucket, whoever asks for it.
+//! 2. A key without the lock right can only lengthen the default retention of its own upload. So it can neither escape
+//!    that retention, nor choose its mode, nor lock anything in a bucket that has no default.
+
+use std::sync::Arc;
+
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::lock::{DAY, LockSettings, RETENTION, Retention};
+
+use super::{Denial, Principal, Resource};
+use crate::Error;
+use crate::buckets::documents::MaxRetention;
+use crate::buckets::{BucketConfig, Buckets};
+
+/// The longest retention that a key without the lock right may ask for, if the bucket has no [`MaxRetention`].
+const DAYS_WITHOUT_RIGHT: u16 = 365;
+/// By how many milliseconds a retention may miss a limit. A client computes the date earlier, and by its own clock.
+const TOLERANCE: u64 = 3_600_000;
+
+/// Checks a retention that somebody with the lock right asks for.
+pub(super) fn check_length(config: &BucketConfig, wanted: Retention, now: WallTime) -> Result<(), Denial> {
+    match config.document::<MaxRetention>() {
+        Some(MaxRetention { days }) if exceeds(wanted, days, now) => Err(Denial::RetentionTooLong(days)),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the retention of an upload by a key without the lock right.
+pub(super) fn check_without_right(config: &BucketConfig, wanted: Retention, now: WallTime) -> Result<(), Denial> {
+    let default = default_retention(config, now).ok_or(Denial::Lacks(Right::Lock))?;
+    if wanted.mode != default.mode || wanted.until.0.saturating_add(TOLERANCE) < default.until.0 {
+        return Err(Denial::NotDefaultRetention(default));
+    }
+    let is_longer = wanted.until.0 > default.until.0.saturating_add(TOLERANCE);
+    if is_longer && config.document::<MaxRetention>().is_none() && exceeds(wanted, DAYS_WITHOUT_RIGHT, now) {
+        return Err(Denial::Lacks(Right::Lock));
+    }
+    check_length(config, wanted, now)
+}
+
+fn exceeds(retention: Retention, days: u16, now: WallTime) -> bool {
+    retention.until.0 > now.0.saturating_add(u64::from(days) * DAY + TOLERANCE)
+}
+
+fn default_retention(config: &BucketConfig, now: WallTime) -> Option<Retention> {
+    config.document::<LockSettings>()?.retention(now)
+}
+
+impl Buckets {
+    /// Removes the retention of an upload if the default one ends later, unless the author has the lock right. The
+    /// version then gets the default. Otherwise a key could shorten the retention by delaying the end of its upload.
+    pub(crate) fn enforce_default_retention(&self, author: &Principal, object: &mut Arc<Object>) -> Result<(), Error> {
+        let Some(own) = object.retention() else { return Ok(()) };
+        if author.check(Right::Lock, Resource::Object(self.owner, &object.bucket, &object.key)).is_ok() {
+            return Ok(());
+        }
+        let default = self.bucket(&object.bucket)?.and_then(|bucket| default_retention(&bucket.config, (self.wall)()));
+        if default.is_some_and(|default| default.mode == own.mode && default.until > own.until) {
+            Arc::make_mut(object).system_metadata.remove(RETENTION);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::model::object::lock::LockMode::{self, Compliance, Governance};
+
+    use super::*;
+
+    const NOW: WallTime = WallTime(1000 * DAY);
+
+    fn bucket(default: Option<(LockMode, u16)>, longest: Option<u16>) -> BucketConfig {
+        let (mode, days) = default.unzip();
+        let mut config = BucketConfig::default();
+        config.set_document(Some(&LockSettings { mode, days, years: None }));
+        config.set_document(longest.map(|days| MaxRetention { days }).as_ref());
+        config
+    }
+
+    fn retention(mode: LockMode, days: u64) -> Retention {
+        Retention { mode, until: WallTime(NOW.0 + days * DAY) }
+    }
+
+    #[test]
+    fn a_key_without_the_lock_right_can_only_lengthen_the_default_retention() {
+        for (default, longest, mode, days, is_allowed) in [
+            (None, None, Governance, 1, false),
+            (None, Some(90), Governance, 1, false),
+            (Some((Compliance, 30)), None, Compliance, 29, false),
+            (Some((Compliance, 30)), None, Governance, 30, false),
+            (Some((Governance, 30)), None, Compliance, 30, false),
+            (Some((Compliance, 30)), None, Compliance, 30, true),
+            (Some((Compliance, 30)), None, Compliance, 365, true),
+            (Some((Compliance, 30)), None, Compliance, 366, false),
+            (Some((Compliance, 700)), None, Compliance, 700, true),
+            (Some((Compliance, 700)), None, Compliance, 701, false),
+            (Some((Compliance, 30)), Some(90), Compliance, 91, false),
+            (Some((Compliance, 30)), Some(900), Compliance, 900, true),
+        ] {
+            let verdict = check_without_right(&bucket(default, longest), retention(mode, days), NOW);
+            assert_eq!(verdict.is_ok(), is_allowed, "{mode:?} for {days} days, with {default:?} and at most {longest:?}");
+        }
+    }
+
+    #[test]
+    fn a_client_whose_clock_differs_by_minutes_can_ask_for_exactly_the_limit() {
+        let config = bucket(Some((Compliance, 30)), Some(30));
+        for now in [NOW.0 - 900_000, NOW.0 + 900_000] {
+            assert!(check_without_right(&config, retention(Compliance, 30), WallTime(now)).is_ok());
+        }
+    }
+}
