@@ -24,6 +24,7 @@ use gossip_cdn_protocol::model::grant::link::{self, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::headers::{entity_tag, etag_of};
+use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::request::authorization::credential;
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
@@ -57,7 +58,7 @@ pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<
     let resource = key.as_ref().map(KeyPath::resource).or(blob.map(Resource::Blob));
     let principal =
         if service.settings.is_locked { Box::pin(authenticate(request, service, resource)).await? } else { Principal::Everybody };
-    let link = link_token(request).and_then(|token| token.parse::<SignedLink>().ok()).map(|token| token.claims.creator);
+    let link = carried_link(request).map(|token| token.claims.creator);
     request::identify(request, service.identify(&principal, link, request::sender_of(request).address));
     let path = request.match_info().as_str();
     if resource.is_none() && (OPEN.contains(&path) || OPEN_BELOW.iter().any(|start| path.starts_with(start))) {
@@ -108,11 +109,14 @@ pub(crate) fn freshness(request: &HttpRequest) -> Rc<Freshness> {
     if let Some(freshness) = request.extensions().get::<Rc<Freshness>>() {
         return Rc::clone(freshness);
     }
-    let mut parameters = request.query_string().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let is_stale = request.method().is_safe() && parameters.any(|(name, value)| name == "stale" && is_set(value));
-    let freshness = Rc::new(if is_stale { Freshness::stale() } else { Freshness::of(&principal(request)) });
+    let freshness = Rc::new(if accepts_stale(request) { Freshness::stale() } else { Freshness::of(&principal(request)) });
     request.extensions_mut().insert(Rc::clone(&freshness));
     freshness
+}
+
+fn accepts_stale(request: &HttpRequest) -> bool {
+    let mut parameters = request.query_string().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    request.method().is_safe() && parameters.any(|(name, value)| name == "stale" && is_set(value))
 }
 
 /// Records the request in the audit log.
@@ -170,8 +174,13 @@ pub(crate) fn may_read_target(request: &HttpRequest) -> bool {
 }
 
 /// The token in the query of a shared link.
-pub(crate) fn link_token(request: &HttpRequest) -> Option<&str> {
+fn link_token(request: &HttpRequest) -> Option<&str> {
     request.query_string().split('&').find_map(|pair| pair.strip_prefix(link::PARAMETER)?.strip_prefix('='))
+}
+
+/// The shared link in the request's URL, whether or not it is valid, and even if the request does not need it.
+pub(crate) fn carried_link(request: &HttpRequest) -> Option<SignedLink> {
+    link_token(request)?.parse().ok()
 }
 
 /// The query that gives other URLs the rights of the request's shared link; `None` if the request used none.
@@ -196,8 +205,20 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
         gossip::on_operator(request);
     }
     let Some(resource) = resource.filter(|_| request.method().is_safe()) else { return Ok(principal) };
-    if let Some(token) = link_token(request).filter(|_| !service.allows(&principal, Right::Read, resource)) {
-        principal = service.authenticate_link(token, resource, sender).await?;
+    // A link to a folder also allows listing it, which a public folder may not.
+    let wanted = if let Resource::Object(owner, bucket, key) = resource
+        && is_folder(key)
+    {
+        Resource::Listing(owner, bucket, key)
+    } else {
+        resource
+    };
+    if let Some(token) = link_token(request).filter(|_| !service.allows(&principal, Right::Read, wanted)) {
+        let freshness = if accepts_stale(request) { Freshness::stale() } else { Freshness::latest() };
+        principal = service.authenticate_link(token, resource, sender, &freshness).await?;
+        if matches!(principal, Principal::Link(_)) {
+            request.extensions_mut().insert(Rc::new(freshness));
+        }
     } else if let Resource::Blob(blob) = resource
         && !blob.is_of_key()
         && principal.require_key().is_err()

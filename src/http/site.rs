@@ -5,7 +5,8 @@
 //!    the node's own name.
 //! 2. A folder returns its `index.html`, or a list of its files if it has no `index.html`. With `?zip`, a folder
 //!    returns a zip archive of its files.
-//! 3. Any other path gets status 404, with the bucket's `404.html` as the body if there is such an object.
+//! 3. Any other path gets status 404, with the bucket's `404.html` as the body if there is such an object, and
+//!    the URL has no shared link.
 //! 4. Under a host name of its own, a bucket has further rules: see `hosts`.
 
 mod hosts;
@@ -57,7 +58,8 @@ pub(crate) async fn answer(
         if is_folder(&path.key) { folder(request, service, path, policy).await } else { file(request, service, path, policy).await };
     let Err(error @ (Error::UnknownBlob | Error::Deleted(_))) = found else { return found };
     let page = path.with_key("404.html".to_owned());
-    if auth::check(request, Right::Read, page.resource()).is_ok()
+    if auth::carried_link(request).is_none()
+        && auth::check(request, Right::Read, page.resource()).is_ok()
         && let Some(page) = download::whole(request, service, page.id(), policy, StatusCode::NOT_FOUND).await?
     {
         return Ok(page);
@@ -112,7 +114,7 @@ async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, 
     } else if qr.as_deref().is_some_and(is_set) && policy != ContentPolicy::Site {
         if has_index { auth::check(request, Right::Read, index.resource()) } else { may_list() }?;
         qr_code(request, service, request.path())
-    } else if has_index && auth::link_query(request).is_none() {
+    } else if has_index && auth::carried_link(request).is_none() {
         // With a shared link, the page's relative links would lack the token. Such a client gets the list instead.
         auth::check(request, Right::Read, index.resource())?;
         file(request, service, &index, policy).await

@@ -8,6 +8,7 @@
 //! 4. A request for one range gets a 206 response. A request for several ranges gets a 206 response with a
 //!    `multipart/byteranges` body ([`Framing`]).
 //! 5. If a client stops reading, its connection times out ([`crate::on_connect`]).
+//! 6. At a URL with a shared link, a browser opens only passive content. A page could send that URL to another server.
 //!
 //! [`gossip_cdn_service::read`] decides where the bytes come from.
 
@@ -36,11 +37,11 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::auth::may::{Anybody, May, MayRead};
-use crate::auth::{freshness, link_query, principal};
+use crate::auth::{carried_link, freshness, link_query, principal};
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
 use crate::errors::{HttpError, other_name};
 use crate::syntax::byteranges::Framing;
-use crate::syntax::{accept, conditional, digests};
+use crate::syntax::{accept, conditional, digests, disposition};
 
 /// The bytes were here.
 const HIT: &str = "gossip-cdn; hit";
@@ -271,9 +272,28 @@ pub(crate) async fn send(
 
 fn subject_of<'a>(request: &HttpRequest, found: &'a Found, query: &DownloadQuery, policy: ContentPolicy, now: WallTime) -> Subject<'a> {
     let Found { blob, version, ref payload, ref record, .. } = *found;
-    let (pinned, save) = (query.version.is_some(), query.download.as_deref().is_some_and(is_set));
-    let (in_browser, conflict) = (accept::form(request.headers()) == accept::Form::Html, record.versions().len() > 1);
-    Subject { blob, version, modified: last_modified(found.written(), now), payload, pinned, save, in_browser, conflict, policy }
+    let subject = Subject {
+        blob,
+        version,
+        modified: last_modified(found.written(), now),
+        payload,
+        pinned: query.version.is_some(),
+        save: query.download.as_deref().is_some_and(is_set),
+        in_browser: accept::form(request.headers()) == accept::Form::Html,
+        conflict: record.versions().len() > 1,
+        policy,
+    };
+    protect_link(request, subject)
+}
+
+/// Keeps a payload from learning or passing on the shared link in the URL, if there is one.
+fn protect_link<'a>(request: &HttpRequest, subject: Subject<'a>) -> Subject<'a> {
+    let Some(link) = carried_link(request) else { return subject };
+    let media_type = &subject.payload.media_type;
+    // A PDF can have scripts and links. That is harmless only if the shared link opens nothing but this file.
+    let may_open =
+        disposition::is_passive(media_type, subject.in_browser) && (link.claims.folder.is_none() || !disposition::is_pdf(media_type));
+    Subject { save: subject.save || !may_open, policy: ContentPolicy::Blob, ..subject }
 }
 
 /// Answers with that status and the payload of a blob, whatever ranges and conditions say; `None` if the blob has no
@@ -291,7 +311,7 @@ pub(crate) async fn whole(
     let modified = last_modified(version.stamp, (service.wall)());
     let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, policy };
     let mut answer = HttpResponse::build(status);
-    headers::describe(&mut answer, subject, cache_status(&opened));
+    headers::describe(&mut answer, protect_link(request, subject), cache_status(&opened));
     let sent = if request.method() == Method::HEAD { 0 } else { payload.size };
     let mut answer = answer.body(SizedStream::new(payload.size, Box::pin(opened.stream(0..sent))));
     // A client would take these for facts about the key that it asked for.

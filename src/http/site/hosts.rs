@@ -102,15 +102,15 @@ impl<'request> Site<'request> {
             // The visitors of a site have no credentials, even where nobody needs any.
             request.extensions_mut().insert(Rc::new(Freshness::anonymous()));
         }
+        if auth::carried_link(request).is_some() {
+            // No rules apply, because a redirect or a header could pass the link on to another server.
+            auth::check_fresh(request, Right::Read, path.resource()).await?;
+            return super::answer(request, service, path, ContentPolicy::Site).await;
+        }
         let (principal, freshness) = (auth::principal(request), auth::freshness(request));
         service.barriers.before_read(&freshness, path.resource()).await?;
         let may_read = |key: &str| service.allows(&principal, Right::Read, Resource::Object(path.owner, &path.bucket, key));
-        // With a shared link, a page's relative links would lack the token. Such a client gets the list instead.
-        let has_file = |key: &str| {
-            auth::link_query(request).is_none()
-                && super::has_object(service, &path.with_key(key.into())).is_ok_and(|has| has)
-                && may_read(key)
-        };
+        let has_file = |key: &str| super::has_object(service, &path.with_key(key.into())).is_ok_and(|has| has) && may_read(key);
         let mut rules = service.rules(&path.bucket, may_read).await?;
         let mut route = rules.redirects.route(&path.key, has_file, |_| false);
         if !matches!(route, Route::File(_)) && service.barriers.after_miss(&freshness, path.resource()).await? {

@@ -99,6 +99,20 @@ pub(crate) fn is_inline(media_type: &str) -> bool {
     }
 }
 
+/// Whether a payload reaches the client as plain text, or with a type in [`INLINE`]. Unlike [`is_inline`], this trusts no
+/// other type of text.
+pub(crate) fn is_passive(media_type: &str, in_browser: bool) -> bool {
+    let essence = essence(media_type);
+    let is_plain_text = essence == "text/plain" || in_browser && readable(media_type).is_some();
+    // A browser takes the last type of a list.
+    !media_type.contains(',') && (is_plain_text || INLINE.contains(&&*essence))
+}
+
+/// Whether that is the type of a PDF.
+pub(crate) fn is_pdf(media_type: &str) -> bool {
+    essence(media_type) == "application/pdf"
+}
+
 /// The type with which every browser shows a text that is not of that type already; `None` if nothing needs to change.
 pub(crate) fn readable(media_type: &str) -> Option<String> {
     let essence = essence(media_type);
@@ -170,6 +184,17 @@ mod tests {
         for saved in ["text/html", "TEXT/XML", "image/svg+xml", "application/xml", "application/xhtml+xml", "application/octet-stream", ""]
         {
             assert!(!is_inline(saved), "{saved}");
+        }
+    }
+
+    #[test]
+    fn a_type_is_passive_only_if_it_is_listed_or_sent_as_plain_text() {
+        assert!(is_passive("Image/PNG", false) && is_passive("text/plain; charset=utf-8", false) && is_passive("text/csv", true));
+        assert!(!is_passive("text/unknown", false));
+        for active in
+            ["text/html", "text/xsl", "image/svg+xml", "multipart/related", "image/png; a=b, text/html", "text/a; b=c, text/html", ""]
+        {
+            assert!(!is_passive(active, true), "{active}");
         }
     }
 

@@ -3,19 +3,26 @@
 //! 1. A link never outlives the key that created it. [`super::LinkAliases`] ensures this for the admin key and the root
 //!    key.
 //! 2. A node verifies each signature once and caches the result. It checks expiry and revocation on every request.
+//! 3. A link never outlives its bucket. Its target depends on the bucket's incarnation, so it opens nothing in a later
+//!    bucket of the same name.
+
+use std::sync::Arc;
 
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::{Invalid, NEVER};
-use gossip_cdn_protocol::model::object::ObjectError;
+use gossip_cdn_protocol::model::object::{Object, ObjectError};
 use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::{BlobId, PublicKey};
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::request::Sender;
+use uuid::Uuid;
 
 use super::{AuthState, Denial, Principal, Resource, Shared};
+use crate::barriers::Freshness;
+use crate::buckets::Bucket;
 use crate::{Error, Service};
 
 impl Service {
@@ -25,7 +32,7 @@ impl Service {
         let creator = self.creator(principal)?;
         let (identity, random) = (self.store.identity(), clock::random_bytes().map_err(Error::internal)?);
         let claims = LinkClaims {
-            target: self.target_of(shared),
+            target: self.target_of(shared)?,
             until: self.expiry(seconds)?.min(principal.issued_key().map_or(NEVER, |key| key.until)),
             creator,
             signer: identity.id,
@@ -41,12 +48,17 @@ impl Service {
     }
 
     /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`] and not an error,
-    /// because the resource may be public.
-    pub async fn authenticate_link(&self, token: &str, resource: Resource<'_>, sender: Sender) -> Result<Principal, Error> {
-        let verdict = match (token.parse::<SignedLink>(), resource) {
-            (Ok(token), Resource::Blob(blob)) if token.claims.folder.is_some() => self.verify_in_folder(token, blob).await?,
-            (Ok(token), _) => self.verify_link(token, resource).await?,
-            (Err(_), _) => Err(Invalid::Unknown),
+    /// because the resource may be public. A valid one passes the request's barrier.
+    pub async fn authenticate_link(
+        &self,
+        token: &str,
+        resource: Resource<'_>,
+        sender: Sender,
+        freshness: &Freshness,
+    ) -> Result<Principal, Error> {
+        let verdict = match token.parse() {
+            Ok(token) => self.verify_link(token, resource, freshness).await?,
+            Err(why) => Err(why),
         };
         if let Err(why) = verdict {
             self.on_invalid(why, sender, false).await;
@@ -68,23 +80,45 @@ impl Service {
         }
     }
 
-    /// Verifies a folder's link for an object that is named by its GUID. Every refusal has the same reason, so that it
-    /// does not reveal whether the object exists.
-    async fn verify_in_folder(&self, token: SignedLink, blob: BlobId) -> Result<Result<Shared, Invalid>, Error> {
-        if self.check_token(token).await?.is_ok() && self.barriers.is_strong(Resource::Blob(blob))? {
-            // Only the record tells in which folder the object is.
-            self.barriers.pass().await?;
+    /// What a token opens, if it is valid for the resource.
+    async fn verify_link(
+        &self,
+        token: SignedLink,
+        resource: Resource<'_>,
+        freshness: &Freshness,
+    ) -> Result<Result<Shared, Invalid>, Error> {
+        if let Err(why) = self.check_token(token).await? {
+            return Ok(Err(why));
         }
-        let record = self.store.blob(blob)?.filter(|_| !self.is_foreign_object(blob)).unwrap_or_default();
-        let Some(object) = record.payloads().find_map(|payload| payload.object.as_deref()) else { return Ok(Err(Invalid::Unknown)) };
-        Ok(self.verify_link(token, Resource::Object(self.buckets.owner, &object.bucket, &object.key)).await?.or(Err(Invalid::Unknown)))
+        // The bucket may have been replaced, and only a record tells in which folder the object of a GUID is.
+        self.barriers.before_read(freshness, resource).await?;
+        let claimed = match resource {
+            Resource::Object(owner, bucket, key) if owner == self.buckets.owner => self.claimed(&token, bucket, key)?,
+            Resource::Blob(blob) => match self.object_of(blob)? {
+                Some(object) => self.claimed(&token, &object.bucket, &object.key)?,
+                None => token.claims.folder.is_none().then_some((Shared::Blob(blob), blob)),
+            },
+            Resource::Object(..)
+            | Resource::Listing(..)
+            | Resource::Bucket(_)
+            | Resource::PartOf(_)
+            | Resource::Node
+            | Resource::Membership
+            | Resource::OwnerKey => None,
+        };
+        Ok(claimed.filter(|(_, target)| *target == token.claims.target).map(|(shared, _)| shared).ok_or(Invalid::Unknown))
     }
 
-    async fn verify_link(&self, token: SignedLink, resource: Resource<'_>) -> Result<Result<Shared, Invalid>, Error> {
-        match claimed(&token, resource).filter(|shared| self.target_of(shared) == token.claims.target) {
-            Some(shared) => Ok(self.check_token(token).await?.map(|()| shared)),
-            None => Ok(Err(Invalid::Unknown)),
-        }
+    /// What the token must have been made for if it is to open that object, and the target that it would then have.
+    fn claimed(&self, token: &SignedLink, bucket: &str, key: &str) -> Result<Option<(Shared, BlobId)>, Error> {
+        let (shared, name) = match token.claims.folder {
+            None => (Shared::Blob(self.buckets.id(bucket, key)), key),
+            Some(length) => {
+                let Some(prefix) = key.get(..length.into()).filter(|prefix| is_folder(prefix)) else { return Ok(None) };
+                (Shared::Folder { bucket: bucket.to_owned(), prefix: prefix.to_owned() }, prefix)
+            }
+        };
+        Ok(self.target_in(bucket, name)?.map(|target| (shared, target)))
     }
 
     /// Checks a token's signature, its expiry time, and that neither the link nor its creator is revoked.
@@ -108,11 +142,33 @@ impl Service {
         Ok(creator.ok_or_else(|| principal.refusal(Right::Read))?)
     }
 
-    fn target_of(&self, shared: &Shared) -> BlobId {
-        match shared {
-            Shared::Blob(blob) => *blob,
-            Shared::Folder { bucket, prefix } => self.buckets.id(bucket, prefix),
+    /// The target of a new link.
+    fn target_of(&self, shared: &Shared) -> Result<BlobId, Error> {
+        let target = match shared {
+            Shared::Folder { bucket, prefix } => self.target_in(bucket, prefix)?,
+            Shared::Blob(blob) => match self.object_of(*blob)? {
+                Some(object) => self.target_in(&object.bucket, &object.key)?,
+                None => Some(*blob),
+            },
+        };
+        target.ok_or(Error::UnknownBucket)
+    }
+
+    /// The target of a link to a key or a prefix in the present bucket of that name; `None` if there is no such bucket.
+    fn target_in(&self, bucket: &str, key: &str) -> Result<Option<BlobId>, Error> {
+        let Some(Bucket { incarnation, .. }) = self.buckets.bucket(bucket)? else { return Ok(None) };
+        let mut target = [0; 16];
+        let name = format!("{} {incarnation}", self.buckets.id(bucket, key));
+        blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut target);
+        Ok(Some(BlobId(Uuid::from_bytes(target))))
+    }
+
+    /// The object with that GUID in one of the owner's buckets, unless it is unknown or deleted.
+    fn object_of(&self, blob: BlobId) -> Result<Option<Arc<Object>>, Error> {
+        if !blob.is_of_key() || self.is_foreign_object(blob) {
+            return Ok(None);
         }
+        Ok(self.store.blob(blob)?.unwrap_or_default().payloads().find_map(|payload| payload.object.clone()))
     }
 }
 
@@ -125,18 +181,5 @@ impl AuthState {
             self.signatures.insert(name(keys.iter().find(|key| key.has_signed(signed, signature)).ok_or(Invalid::Unknown)?), ());
         }
         Ok(())
-    }
-}
-
-/// What the token must have been signed for, if it is to open the resource.
-fn claimed(token: &SignedLink, resource: Resource<'_>) -> Option<Shared> {
-    match (token.claims.folder, resource) {
-        (None, Resource::Blob(blob)) => Some(Shared::Blob(blob)),
-        (None, Resource::Object(owner, bucket, key)) => Some(Shared::Blob(BlobId::of_key(owner, bucket, key))),
-        (Some(length), Resource::Object(_, bucket, key)) => {
-            let prefix = key.get(..length.into()).filter(|prefix| is_folder(prefix))?;
-            Some(Shared::Folder { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
-        }
-        _ => None,
     }
 }

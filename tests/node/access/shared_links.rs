@@ -155,6 +155,66 @@ fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
 }
 
 #[test]
+fn a_link_opens_nothing_in_a_later_bucket_of_the_same_name() {
+    let [node, member] = network();
+    let links_to = |content: &[u8]| {
+        node.write("/app/in/a", content);
+        let by_guid = format!("/blobs/{}", node.guid_of("/app/in/a"));
+        let links = ["", "in/", "in/a"].map(|key| share(&node, &node.admin_key(), &format!("bucket=app&key={key}")));
+        Vec::from_iter(links.iter().flat_map(|link| ["/app/in/a", &by_guid].map(|path| format!("{path}?share={}", token_of(link)))))
+    };
+    let mut earlier: Vec<String> = Vec::new();
+    for content in ["first", "second", "third"] {
+        let links = links_to(content.as_bytes());
+        assert_eq!(node.as_admin("PATCH", "/-/buckets/app?max_objects=9").status, 200);
+        for link in &links {
+            assert_eq!(member.get(link).text(), content);
+        }
+        // More failures would be delayed as guesses.
+        for link in earlier {
+            member.get(&link).problem(403);
+        }
+        node.as_admin("DELETE", "/app/in/a");
+        assert_eq!(node.as_admin("DELETE", "/-/buckets/app").status, 204);
+        earlier = links;
+    }
+}
+
+#[test]
+fn no_uploaded_page_opens_at_a_url_with_a_link() {
+    let node = Node::locked_with(&["--host", "www.example.org=album"]);
+    let page = b"<meta name=referrer content=unsafe-url><a href=https://example.com/>Continue</a>";
+    let active = ["in/a.html", "in/a.svg", "in/a.xhtml", "in/a.xml", "in/a.pdf", "public/a.html"];
+    for key in active.into_iter().chain(["404.html", "public/index.html", "in/a.png", "in/a.csv"]) {
+        node.ask_with(&node.admin_key(), "PUT", &format!("/album/{key}"), &[("content-disposition", "inline")], Some(page));
+    }
+    node.write("/album/_headers", b"/*\n  Content-Disposition: inline\n  Content-Type: text/html\n");
+    node.write("/album/_redirects", b"/away https://example.com/ 302\n");
+    node.as_admin("PATCH", "/-/buckets/album?public=true&prefix=public/");
+    let link = share(&node, &node.admin_key(), "bucket=album&key=");
+    for (host, root) in [("localhost", "/album/"), ("www.example.org", "/")] {
+        let open = |key: &str| node.get_with(&format!("{root}{key}?share={}", token_of(&link)), &[("host", host), ("accept", "text/html")]);
+        for key in active {
+            let answer = open(key);
+            assert!(answer.body == page && answer.header("content-disposition").starts_with("attachment"), "{host} {key}");
+        }
+        for (key, media_type) in [("in/a.png", "image/png"), ("in/a.csv", "text/plain")] {
+            let answer = open(key);
+            assert!(
+                answer.header("content-disposition") == "inline" && answer.header("content-type").starts_with(media_type),
+                "{host} {key}"
+            );
+        }
+        for (key, status) in [("missing", 404), ("away", 404), ("public/", 200)] {
+            let answer = open(key);
+            assert!(answer.status == status && !answer.text().contains("unsafe-url"), "{host} {key}: {}", answer.status);
+        }
+    }
+    assert_eq!(node.get(&share(&node, &node.admin_key(), "bucket=album&key=in/a.pdf")).header("content-disposition"), "inline");
+    assert_eq!(node.get("/album/public/a.html?share=mail").header("content-disposition"), "inline");
+}
+
+#[test]
 fn a_link_has_the_public_url_and_the_file_name() {
     let node = Node::locked_with(&["--public-url", "https://files.example.org"]);
     node.write(&format!("/blobs/{GUID}/my%20report.pdf"), b"a");
