@@ -348,7 +348,7 @@ mod tests {
     pub(super) fn serve<T, B>(app: impl Fn() -> App<T> + Clone + Send + 'static) -> String
     where
         T: ServiceFactory<ServiceRequest, Config = (), Response = ServiceResponse<B>, Error = actix_web::Error, InitError = ()> + 'static,
-        B: MessageBody + 'static,
+        B: MessageBody + Unpin + 'static,
     {
         let listener = serve::listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());

@@ -13,7 +13,9 @@
 //! | any other state outside a request | `connection::MAX_IDLE` |
 
 mod connection;
+mod framing;
 pub mod http2;
+mod pipeline;
 mod read_ahead;
 mod tunnels;
 
@@ -31,7 +33,9 @@ use actix_http::error::DispatchError;
 use actix_http::{Extensions, HttpService, Protocol, Request, Response};
 use actix_rt::net::TcpStream;
 use actix_server::{GracefulShutdownSignal, Server};
-use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, fn_factory, fn_service, map_config};
+use actix_service::{
+    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, apply_fn_factory, fn_factory, fn_service, map_config,
+};
 use actix_web::body::MessageBody;
 use actix_web::dev::AppConfig;
 use gossip_cdn_platform::stream::Stream;
@@ -45,6 +49,7 @@ pub(crate) use self::connection::Connection;
 use self::connection::Connections;
 pub use self::connection::ResponseBody;
 use self::http2::Frames;
+use self::pipeline::Pipeline;
 pub use self::tunnels::{Relayed, Tunnels};
 use crate::pool::Client;
 
@@ -131,7 +136,7 @@ where
     S::Response: Into<Response<B>> + 'static,
     S::Service: 'static,
     <S::Service as Service<Request>>::Future: 'static,
-    B: MessageBody + 'static,
+    B: MessageBody + Unpin + 'static,
 {
     let Settings { workers, drain, tls, max_waiting, max_stall, tunnels } = settings;
     let workers = workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(2, NonZero::get)).max(1);
@@ -148,12 +153,16 @@ where
             .graceful_shutdown_signal(move || notified(stopping.clone()))
             .on_connect_ext(move |accepted: &Accepted, data: &mut Extensions| {
                 data.insert(Rc::clone(&accepted.connection));
+                if let Version::Http1(pipeline) = &accepted.version {
+                    data.insert(Rc::clone(pipeline));
+                }
                 if accepted.is_relayed {
                     data.insert(Relayed);
                 }
                 greet(&accepted.stream, data);
             });
-        let app = app().into_factory().map_err(|fault| fault.into().error_response());
+        let app = app().into_factory().map_err(|error| Response::from(error.into().error_response()));
+        let app = apply_fn_factory(app, pipeline::call);
         let http = Rc::new(http.finish(map_config(app, |()| AppConfig::default())));
         let connections = max_waiting.map(|most| Connections::new(most / workers));
         fn_factory(move || {
@@ -196,7 +205,8 @@ impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error =
                 return Ok(());
             }
             let is_http2 = stream.tls().is_some_and(|tls| tls.alpn_protocol() == Some(http2::PROTOCOL));
-            let accepted = Accepted { stream, connection: Rc::clone(&connection), is_relayed, frames: is_http2.then(Frames::new) };
+            let version = if is_http2 { Version::Http2(Frames::new()) } else { Version::Http1(Pipeline::new()) };
+            let accepted = Accepted { stream, connection: Rc::clone(&connection), is_relayed, version };
             tokio::select! {
                 served = self.http.call((accepted, if is_http2 { Protocol::Http2 } else { Protocol::Http1 }, peer)) => served,
                 () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
@@ -236,26 +246,30 @@ struct Accepted {
     stream: Stream,
     connection: Rc<Connection>,
     is_relayed: bool,
-    /// Present in HTTP/2, whose flow control limits the reading.
-    frames: Option<Frames>,
+    version: Version,
+}
+
+/// The version of HTTP on a connection, with what limits its reading.
+enum Version {
+    Http1(Rc<Pipeline>),
+    /// Flow control limits the bytes.
+    Http2(Frames),
 }
 
 impl AsyncRead for Accepted {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (Self { stream, connection, frames, .. }, before) = (&mut *self, buffer.filled().len());
-        if let Some(frames) = frames {
-            ready!(Pin::new(stream).poll_read(context, buffer))?;
-            if !frames.on_read(&buffer.filled()[before..]) {
-                return Poll::Ready(Err(io::Error::other("the client has sent too many tiny frames")));
+        let Self { stream, connection, version, .. } = &mut *self;
+        let before = buffer.filled().len();
+        match version {
+            Version::Http1(pipeline) => {
+                ready!(pipeline.poll_read(context, buffer, |context, buffer| connection.read_ahead.poll_read(stream, context, buffer)))?;
             }
-        } else if let Some(limit) = ready!(connection.read_ahead.poll_limit(context)) {
-            let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
-            ready!(Pin::new(stream).poll_read(context, &mut limited))?;
-            let bytes = limited.filled().len();
-            buffer.advance(bytes);
-            connection.read_ahead.on_read(bytes);
-        } else {
-            ready!(Pin::new(stream).poll_read(context, buffer))?;
+            Version::Http2(frames) => {
+                ready!(Pin::new(stream).poll_read(context, buffer))?;
+                if !frames.on_read(&buffer.filled()[before..]) {
+                    return Poll::Ready(Err(io::Error::other("the client has sent too many tiny frames")));
+                }
+            }
         }
         connection.on_read(buffer.filled().len() - before);
         Poll::Ready(Ok(()))
@@ -277,7 +291,11 @@ impl AsyncWrite for Accepted {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+        if let Version::Http1(pipeline) = &self.version {
+            pipeline.on_flushed();
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

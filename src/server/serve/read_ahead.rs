@@ -9,9 +9,14 @@
 //!    continues at once, after actix-web has parsed them.
 
 use std::cell::Cell;
+use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+
+use gossip_cdn_platform::stream::Stream;
+use tokio::io::{AsyncRead as _, ReadBuf};
 
 /// Up to this many open bodies, connections read without a limit. A guess: the parts that three S3 clients send at once.
 const FEW_BODIES: usize = 32;
@@ -32,8 +37,19 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
+    /// Reads as much from the connection's stream as it may now.
+    pub(super) fn poll_read(&self, stream: &mut Stream, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Some(limit) = ready!(self.poll_limit(context)) else { return Pin::new(stream).poll_read(context, buffer) };
+        let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
+        ready!(Pin::new(stream).poll_read(context, &mut limited))?;
+        let bytes = limited.filled().len();
+        buffer.advance(bytes);
+        self.on_read(bytes);
+        Poll::Ready(Ok(()))
+    }
+
     /// The most bytes that the connection may read now; `None` if there is no limit.
-    pub(super) fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
+    fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
         if OPEN_BODIES.load(Ordering::Relaxed) <= FEW_BODIES {
             return Poll::Ready(None);
         }
@@ -48,7 +64,7 @@ impl ReadAhead {
     }
 
     /// Counts bytes that were read within a limit.
-    pub(super) fn on_read(&self, bytes: usize) {
+    fn on_read(&self, bytes: usize) {
         self.bytes.update(|before| before + bytes);
     }
 

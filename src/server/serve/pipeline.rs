@@ -1,0 +1,185 @@
+//! Gives actix-web the requests of an HTTP/1 connection one at a time, even if the client pipelines them.
+//!
+//! 1. No byte of a request is passed on until the response to the previous request has been written completely. So the
+//!    state of a connection, here and in actix-web, always belongs to one request.
+//! 2. The socket is still read in the meantime, so that a client that leaves is noticed. What it has sent is held back.
+//! 3. With [`MAX_HELD`] bytes held back, the reading stops, and TCP slows the client down. If that client leaves, the
+//!    next write fails.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker, ready};
+
+use actix_http::body::{BodySize, BoxBody, MessageBody};
+use actix_http::{Request, Response};
+use actix_service::Service;
+use actix_web::web::{Buf as _, Bytes, BytesMut};
+use tokio::io::ReadBuf;
+
+use super::framing::Position;
+
+/// With so many bytes held back, a connection is not read any further. The last read may exceed it.
+const MAX_HELD: usize = 16 << 10;
+
+/// The requests of one HTTP/1 connection.
+pub(super) struct Pipeline {
+    position: Cell<Position>,
+    progress: Cell<Progress>,
+    /// The bytes that were read from the socket, and not passed on yet.
+    held: RefCell<BytesMut>,
+    /// Whether the client has closed its side of the connection.
+    has_ended: Cell<bool>,
+    /// Wakes the connection, if it waits with bytes held back.
+    waiting: Cell<Option<Waker>>,
+}
+
+/// How far the response to the latest request is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// The application is making it.
+    Answering,
+    /// It is complete, but some of it may still be in a buffer.
+    Buffered,
+    /// It has been written, or there was no request yet.
+    Written,
+}
+
+impl Pipeline {
+    pub(super) fn new() -> Rc<Self> {
+        Rc::new(Self {
+            position: Cell::new(Position::BeforeHead),
+            progress: Cell::new(Progress::Written),
+            held: RefCell::default(),
+            has_ended: Cell::new(false),
+            waiting: Cell::new(None),
+        })
+    }
+
+    /// Fills `buffer` with bytes of the current request. `read` reads from the socket.
+    pub(super) fn poll_read(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+        mut read: impl FnMut(&mut Context<'_>, &mut ReadBuf<'_>) -> Poll<io::Result<()>>,
+    ) -> Poll<io::Result<()>> {
+        let mut held = self.held.borrow_mut();
+        let due = self.advance(&held[..held.len().min(buffer.remaining())]);
+        if due > 0 {
+            buffer.put_slice(&held[..due]);
+            held.advance(due);
+            if held.is_empty() {
+                // An idle connection keeps no memory here.
+                *held = BytesMut::new();
+            }
+            return Poll::Ready(Ok(()));
+        }
+        let start = buffer.filled().len();
+        loop {
+            if !held.is_empty() {
+                self.waiting.set(Some(context.waker().clone()));
+            }
+            if self.has_ended.get() {
+                // A client that has only closed its own side still gets all its responses.
+                return if held.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending };
+            }
+            if held.len() >= MAX_HELD {
+                return Poll::Pending;
+            }
+            ready!(read(context, buffer))?;
+            let arrived = &buffer.filled()[start..];
+            self.has_ended.set(arrived.is_empty());
+            let due = if held.is_empty() { self.advance(arrived) } else { 0 };
+            held.extend_from_slice(&arrived[due..]);
+            buffer.set_filled(start + due);
+            if due > 0 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
+
+    /// Notes that everything that actix-web had to send has been written.
+    pub(super) fn on_flushed(&self) {
+        if self.progress.get() == Progress::Buffered {
+            self.progress.set(Progress::Written);
+            self.wake();
+        }
+    }
+
+    /// Moves over those of the bytes that may be passed on now, and returns their number.
+    fn advance(&self, bytes: &[u8]) -> usize {
+        let mut due = 0;
+        while self.position.get() != Position::BeforeHead || self.progress.get() == Progress::Written {
+            let Some((count, next)) = self.position.get().step(&bytes[due..]) else { break };
+            due += count;
+            self.position.set(next);
+        }
+        due
+    }
+
+    /// Begins a request whose headers have been parsed. `position` is where its body starts.
+    fn begin(self: &Rc<Self>, position: Position) -> Turn {
+        self.position.set(position);
+        self.progress.set(Progress::Answering);
+        self.wake();
+        Turn(Rc::clone(self))
+    }
+
+    fn wake(&self) {
+        if let Some(waker) = self.waiting.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// Keeps the next request of a connection waiting, until it is dropped and the connection is flushed.
+struct Turn(Rc<Pipeline>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.progress.set(Progress::Buffered);
+    }
+}
+
+/// Calls the application, and tells the request's connection when the request begins and when its response ends.
+pub(super) fn call<S, B>(
+    mut request: Request,
+    app: &S,
+) -> impl Future<Output = Result<Response<TurnBody<B>>, Response<BoxBody>>> + use<S, B>
+where
+    S: Service<Request, Error = Response<BoxBody>>,
+    S::Response: Into<Response<B>>,
+{
+    // An HTTP/2 connection has no pipeline.
+    let pipeline = request.conn_data::<Rc<Pipeline>>().cloned();
+    let turn = pipeline.map(|pipeline| pipeline.begin(Position::after_head_of(&mut request)));
+    let answering = Box::pin(app.call(request));
+    async move {
+        match answering.await {
+            Ok(response) => Ok(response.into().map_body(|_, body| TurnBody { body, _turn: turn })),
+            Err(response) => Err(response.map_body(|_, body| TurnBody { body, _turn: turn }.boxed())),
+        }
+    }
+}
+
+/// The body of a response. actix-web drops it when it has buffered the last byte.
+pub(super) struct TurnBody<B> {
+    body: B,
+    _turn: Option<Turn>,
+}
+
+impl<B: MessageBody + Unpin> MessageBody for TurnBody<B> {
+    type Error = B::Error;
+
+    fn size(&self) -> BodySize {
+        self.body.size()
+    }
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        Pin::new(&mut self.get_mut().body).poll_next(context)
+    }
+}
+
+#[cfg(test)]
+mod tests;
