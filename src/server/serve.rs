@@ -61,8 +61,9 @@ pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take to close its end.
 pub const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long agreeing on a TLS connection may take.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a TLS handshake may take. A phone on a bad network needs several retransmissions, which take 1, 2, 4 and
+/// 8 seconds. The limit on waiting connections bounds what slow handshakes can occupy.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Most encrypted bytes that wait for a client. With rustls's own 64 KiB, a head and a body of 64 KiB take two writes,
 /// the second for a few hundred bytes. This is one record more.
 const TLS_BUFFER: usize = 80 << 10;
@@ -305,6 +306,7 @@ impl AsyncWrite for Accepted {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
     use std::net::TcpStream;
 
     use super::*;
@@ -316,6 +318,20 @@ mod tests {
         // The server never accepts them. A client that is dropped tries again after a second.
         let clients = (0..300).map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(900)));
         assert_eq!(clients.collect::<io::Result<Vec<_>>>().unwrap().len(), 300);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tls_handshake_may_take_more_than_ten_seconds_but_not_for_ever() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(&[TLS_HANDSHAKE]).unwrap();
+        let (tcp, _) = listener.accept().await.unwrap();
+        tcp.readable().await.unwrap();
+        let http = fn_service(async |_: (Accepted, Protocol, Option<SocketAddr>)| Ok::<_, DispatchError>(()));
+        let worker = Worker { http, tls: Some(Arc::new(|_, _| None)), tunnels: None, connections: None, max_stall: Duration::ZERO };
+        let mut accepting = std::pin::pin!(worker.accept(tcp, None, false));
+        assert!(timeout(Duration::from_secs(11), &mut accepting).await.is_err());
+        assert_eq!(accepting.await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]
