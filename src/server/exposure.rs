@@ -1,5 +1,5 @@
 //! Adjusts response headers so that shared caches do not store private responses (`Cache-Control`) and other web sites
-//! cannot read them (CORS).
+//! cannot read or embed them (CORS and `Cross-Origin-Resource-Policy`).
 
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 
@@ -34,8 +34,7 @@ impl Exposure {
         self.restrict_caching(headers);
         if matches!(self, Self::Unguarded | Self::Private) {
             headers.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
-        }
-        if self == Self::Private {
+            // CORS does not apply to elements such as `<script src>` and `<img>`.
             headers.insert(header::CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
         }
     }

@@ -83,8 +83,14 @@ fn shared_caches_and_other_origins_get_nothing_private() {
 fn in_an_open_network_everybody_reads_a_bucket_except_scripts_of_other_origins() {
     let node = Node::alone();
     node.put("/files/a", b"x");
-    let got = node.get_with("/files/a", &[ELSEWHERE]);
-    assert_eq!((got.status, got.headers.get(ANY_ORIGIN)), (200, None));
+    let by_guid = format!("/blobs/{}", node.get("/files/a").header("blob"));
+    for path in ["/files/a", "/files/a?x-id=GetObject", "/files/?zip", &by_guid] {
+        let got = node.get_with(path, &[ELSEWHERE]);
+        assert_eq!((got.status, got.headers.get(ANY_ORIGIN)), (200, None), "{path}");
+        assert_eq!(got.header("cross-origin-resource-policy"), "same-origin", "{path}");
+    }
+    run(&node, &["bucket", "public", "files"]);
+    assert_eq!(node.get("/files/a").header("cross-origin-resource-policy"), "cross-origin");
 }
 
 #[test]
