@@ -47,7 +47,7 @@ enum KeyCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Print the owner key as one line; to restore it, pass that line to --join on a node
+    /// Print the owner key as one line; to restore it, pass a file with that line to --join on a node
     Backup(Connection),
 }
 

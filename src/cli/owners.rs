@@ -112,10 +112,11 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let (known, standing): (Members, Standing) = (client.json("/members").await?, client.json("/status").await?);
     let answer = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     let invitation = text_of(&answer, "invitation");
-    screen.line(&format!("gossip-cdn node --join {invitation}"))?;
+    // `echo` is built into the shell, so the invitation does not appear in the process list.
+    screen.line(&format!("echo {invitation} | gossip-cdn node --join -"))?;
     screen.note(&format!(
         "Run this command on {place} before {}; --data chooses the data folder. For a service or a container, set \
-         GOSSIP_CDN_JOIN to the last word instead. A node that has joined stays a member until \
+         GOSSIP_CDN_JOIN to the word after `echo` instead. A node that has joined stays a member until \
          you expel it. Anyone who has the invitation can join, so send it over a private channel.",
         text_of(&answer, "until")
     ));

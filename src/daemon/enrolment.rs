@@ -64,7 +64,7 @@ async fn open_store(config: &NodeConfig, dir: &Path, options: Options) -> Result
     opened.map_err(|error| match (error, &config.key) {
         (error @ OpenError::OpenNetwork, Some(key)) => StartError::Config(format!(
             "the key in {} locks this node, but {error}; choose an empty folder with --data, or remove the key to stay open, or \
-             start once with --closed (or --join INVITATION) to move this node and its data into a closed network",
+             start once with --closed (or with the command from `gossip-cdn invite`) to move this node and its data into a closed network",
             key.source
         )),
         (error, _) => error.into(),

@@ -147,7 +147,7 @@ pub struct AbsentVoter {
 /// An invitation to a closed network.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct InvitationResponse {
-    /// The secret invitation code. Use it on the new node: `gossip-cdn node --join INVITATION`.
+    /// The secret invitation code. Use it on the new node: `echo INVITATION | gossip-cdn node --join -`.
     pub invitation: String,
     /// The number of nodes that may join with the invitation.
     pub nodes: u32,
@@ -158,6 +158,6 @@ pub struct InvitationResponse {
 /// A backup of an owner's secret key.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct KeyBackup {
-    /// The backup. To restore the key, start a node with `--join` and this value. It never expires, so keep it secret.
+    /// The backup. To restore the key, save it in a file and pass that to `--join`. It never expires, so keep it secret.
     pub key: String,
 }

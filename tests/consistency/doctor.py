@@ -258,14 +258,14 @@ def disk_replaced_and_invitation_used_up(operator, founder, _, sick):
         sick.start("--join", invitation, "--no-vote")
         return ids
 
-    invitation = founder.output("invite").split()[-1]
+    invitation = founder.output("invite").split()[1]
     ids = rejoin(invitation)
     wait_until("the node has joined", lambda: sick.client().send("GET", "/readyz").status == 200)
     ids += rejoin(invitation)
     operator.hears(sick, "already been used", "--join and the new invitation")
     operator.hears(founder, sick.authority, "gossip-cdn member forget")
     sick.stop(signal.SIGTERM)
-    sick.start("--join", founder.output("invite").split()[-1])
+    sick.start("--join", founder.output("invite").split()[1])
     operator.forgets(*ids)
 
 
@@ -289,7 +289,7 @@ def expelled_and_still_running(operator, founder, *others):
     founder.output("expel", sick.status()["id"], "--yes")
     operator.hears(sick, "expelled", "move the folder aside")
     sick.destroy()
-    sick.start("--join", founder.output("invite").split()[-1])
+    sick.start("--join", founder.output("invite").split()[1])
 
 
 @state(1)
@@ -347,7 +347,7 @@ def journal_truncated(operator, healthy, _, sick):
     operator.hears(sick, sick.authority, "its log")
     operator.hears(healthy, sick.authority, "gossip-cdn member forget")
     shutil.rmtree(sick.data)
-    sick.start("--join", healthy.output("invite").split()[-1])
+    sick.start("--join", healthy.output("invite").split()[1])
     operator.forgets(gone)
 
 

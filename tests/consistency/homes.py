@@ -128,9 +128,12 @@ class Machine:
 
     def start(self, line):
         """Starts a node with a command line such as `invite` prints, and returns when the node listens."""
+        echo, _, line = line.rpartition("|")
         with open(self.folder / "log", "a") as log:
             command = self.host.command(self.binary, *line.split()[1:])
-            self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, **self._where)
+            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, **self._where)
+        with self.process.stdin as piped:
+            piped.write(echo.removeprefix("echo "))
         with self.process.stdout as output:
             if not (select.select([output], [], [], DEADLINE)[0] and output.readline()):
                 raise Failure(f"the node at {self.host.name} did not start: {self.log()}")

@@ -19,7 +19,7 @@ function invite() {
   const nodes = h('input', { type: 'number', required: true, min: 1, value: 1 });
   asked(texts.inviteTitle, [h('label', null, texts.nodes, nodes)], texts.inviteYes, async () => {
     const { invitation, until } = await read(`/invitations?nodes=${nodes.valueAsNumber}`, { method: 'POST' });
-    return () => informed(texts.inviteTitle, h('p', null, texts.invited(date(until))), commands([[texts.command, `gossip-cdn node --join ${invitation}`], [texts.invitation, invitation]]));
+    return () => informed(texts.inviteTitle, h('p', null, texts.invited(date(until))), commands([[texts.command, `echo ${invitation} | gossip-cdn node --join -`], [texts.invitation, invitation]]));
   });
 }
 

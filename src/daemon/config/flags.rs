@@ -46,7 +46,7 @@ pub struct NodeArgs {
     #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) closed: bool,
     /// Join a closed network. Pass the URL of a member that has the same root key, or an invitation from `gossip-cdn
-    /// invite`: its text, a file name, or - for standard input. Only needed at the first start
+    /// invite`: - for standard input, or a file name. GOSSIP_CDN_JOIN may also be its text. Only needed at the first start
     #[arg(long, value_name = "URL|INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true, help_heading = "Network")]
     pub(super) join: Option<String>,
     /// Use no bootstrap node; the node still contacts the members that it knows, and those named with

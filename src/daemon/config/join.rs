@@ -70,8 +70,8 @@ mod tests {
         let invitation = OwnerKey::of_founder([1; 32]).invite([2; 32], WallTime(1), 1, vec![entrance]);
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("invitation");
-        std::fs::write(&path, format!("gossip-cdn node --join {invitation}\n")).unwrap();
-        for given in [invitation.to_string(), format!("gossip-cdn node --join {invitation}"), path.display().to_string()] {
+        std::fs::write(&path, format!("echo {invitation} | gossip-cdn node --join -\n")).unwrap();
+        for given in [invitation.to_string(), format!("echo {invitation} | gossip-cdn node --join -"), path.display().to_string()] {
             assert_eq!(Join::read(&given, false), Ok(Join::Invitation(invitation.clone())));
         }
         std::fs::write(&path, "nothing").unwrap();

@@ -85,7 +85,7 @@ pub(super) enum Invited {
 
 /// A text that is no invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the invitation is invalid or incomplete: copy the whole text that `gossip-cdn invite` prints after --join")]
+#[error("the invitation is invalid or incomplete: copy the whole line that `gossip-cdn invite` prints")]
 pub struct InvitationError;
 
 impl Invitation {

@@ -1,7 +1,9 @@
 //! Tests that a closed network admits nodes with an invitation and refuses all others.
 
+use std::process::Command;
+
 use gossip_cdn_cluster::voice::Voice;
-use gossip_cdn_cluster::{Node, alive, eventually, key_id, node_command, send};
+use gossip_cdn_cluster::{Node, Server, alive, eventually, isolate, key_id, node_binary, node_command, send};
 use gossip_cdn_protocol::wire::VERSION;
 use serde_json::json;
 
@@ -19,10 +21,14 @@ pub(crate) fn failure(node: &Node, command: &[&str]) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Starts a node with the command that `invite` has printed.
+/// The invitation in the command that `invite` has printed.
+pub(crate) fn invitation_in(printed: &str) -> &str {
+    printed.trim().strip_prefix("echo ").unwrap().strip_suffix(" | gossip-cdn node --join -").unwrap()
+}
+
+/// Starts a node with the invitation that `invite` has printed.
 pub(crate) fn join(printed: &str) -> Node {
-    let invitation = printed.trim().strip_prefix("gossip-cdn node --join ").unwrap();
-    Node::start(&["--join", invitation])
+    Node::start(&["--join", invitation_in(printed)])
 }
 
 pub(crate) fn states(node: &Node) -> Vec<String> {
@@ -31,6 +37,22 @@ pub(crate) fn states(node: &Node) -> Vec<String> {
         members["members"].as_array().unwrap().iter().map(|member| member["state"].as_str().unwrap().to_owned()).collect();
     states.sort();
     states
+}
+
+#[test]
+fn the_printed_command_keeps_the_invitation_out_of_the_process_list() {
+    let founder = Node::start(&["--closed"]);
+    let printed = run(&founder, &["invite"]);
+    let (echo, command) = printed.trim().split_once(" | gossip-cdn ").unwrap();
+    // A here-document stands in for the pipe, so that the node takes the place of the shell.
+    let script = format!("exec \"$0\" {command} \"$@\" <<END\n$({echo})\nEND");
+    let data = tempfile::tempdir().unwrap();
+    let mut shell = Command::new("sh");
+    isolate(&mut shell).args(["-c", &script]).arg(node_binary());
+    let newcomer = Server::start(shell.args(["--listen", "127.0.0.1:0", "--log", "warn", "--data"]).arg(data.path()));
+    eventually("the new node is a member", || alive(&founder) == 2);
+    let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", newcomer.pid())).unwrap();
+    assert!(arguments.contains("--join") && !arguments.contains(invitation_in(&printed)), "{arguments}");
 }
 
 #[test]
@@ -76,7 +98,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
 #[test]
 fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_or_interrupted() {
     let mut founder = Node::start(&["--closed"]);
-    let invitation = |founder: &Node| run(founder, &["invite"]).trim().rsplit(' ').next().unwrap().to_owned();
+    let invitation = |founder: &Node| invitation_in(&run(founder, &["invite"])).to_owned();
     // It was in an open network.
     let (mut guest, other) = (Node::alone(), Node::alone());
     let blob = guest.upload("a.txt", b"from outside");

@@ -191,7 +191,7 @@ fn nothing_of_one_owner_holds_at_the_node_of_another() {
 
 /// The credentials of a node that the test plays, with an invitation of these flags.
 pub(super) fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
-    let invitation = run(node, &[&["invite"], flags].concat()).trim().rsplit(' ').next().unwrap().parse().unwrap();
+    let invitation = super::closed::invitation_in(&run(node, &[&["invite"], flags].concat())).parse().unwrap();
     let key = [seed; 32].into();
     Credentials { node: Enrolment::Invited(invitation).node_credentials(&key), key }
 }

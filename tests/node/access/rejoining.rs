@@ -110,7 +110,7 @@ fn a_node_that_joins_another_machine_is_reachable_without_listen_and_refuses_loo
     let ask =
         |command: &str| String::from_utf8(beside(&founder, &[command, "--node", "http://10.8.0.1:7701"]).output().unwrap().stdout).unwrap();
     let printed = ask("invite");
-    let invitation = printed.split_whitespace().last().unwrap();
+    let invitation = closed::invitation_in(&printed);
 
     // This node only keeps the second machine's namespace alive.
     let setup = format!("nsenter --net --target {} ip link set far netns $$; {}", founder.pid(), link("far", 2));
