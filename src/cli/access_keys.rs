@@ -83,7 +83,7 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
             let found: Value = connection.admin().await?.json("/-/keys").await?;
             screen.raw(&if json { format!("{found}\n") } else { rows(&found) }).map(|()| Tally::default())
         }
-        KeyCommand::Revoke { ids, connection } => delete(screen, &connection.admin().await?, "/-/keys", ids.iter()).await,
+        KeyCommand::Revoke { ids, connection } => delete(screen, &connection.admin().await?, "/-/keys", ids.iter(), "").await,
         KeyCommand::Backup(connection) => owners::back_up(screen, connection).await,
     }
 }

@@ -96,6 +96,9 @@ pub struct ForgetArgs {
     /// Forget the nodes even if they may have the only copies of some files
     #[arg(long)]
     yes: bool,
+    /// Forget a node even if no other one has the owner key. Without a backup of that key, no node can ever join again
+    #[arg(long)]
+    without_owner_key: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -194,7 +197,8 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
             )));
         }
     }
-    delete(screen, &client, "/members", arguments.members.iter()).await
+    let query = if arguments.without_owner_key { "?without_owner_key=true" } else { "" };
+    delete(screen, &client, "/members", arguments.members.iter(), query).await
 }
 
 fn rows(found: &Value) -> String {

@@ -32,6 +32,7 @@ pub mod media;
 pub mod multipart;
 pub mod network;
 pub mod objects;
+mod owner_key;
 pub mod pools;
 pub mod preconditions;
 pub mod prefetch;

@@ -89,7 +89,7 @@ class Faults:
             return next(member["state"] for member in members if member["id"] == old_id)
 
         wait_until("the destroyed node counts as dead", lambda: state() == "dead")
-        operator.ask("DELETE", f"/members/{old_id}")
+        operator.ask("DELETE", f"/members/{old_id}?without_owner_key=true")
         victim.start("--join", self.cluster.invitation)
         new_id = victim.status()["id"]
         wait_until("the new node votes", lambda: new_id in operator.status()["epoch"]["voters"])

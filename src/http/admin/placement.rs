@@ -36,7 +36,8 @@ pub(crate) async fn placement(_may: MayRead, service: Data<Service>) -> Result<H
 #[utoipa::path(tag = "node", params(PlacementQuery),
     responses((status = 200, description = "The change is saved on this node and is replicating to the others", body = PlacementResponse),
     (status = 400, description = "The parameters are invalid, or the change cannot be applied", content_type = "application/problem+json"),
-    (status = 403, description = "Only nodes of the founder (the network's creator) can change the settings", content_type = "application/problem+json")))]
+    (status = 403, description = "Only nodes of the founder (the network's creator) can change the settings", content_type = "application/problem+json"),
+    (status = 409, description = "A drain would retire the only node with the owner key, which was never exported", content_type = "application/problem+json")))]
 #[post("/-/placement")]
 pub(crate) async fn change_placement(
     _may: MayAdmin,
@@ -49,6 +50,9 @@ pub(crate) async fn change_placement(
         (false, Some(draining)) => LayoutChange::Drain(draining),
         _ => return Err(Error::Invalid("bad-query", "Specify `copies`, `away` or both, or specify `drain` alone.".to_owned()).into()),
     };
+    if query.drain == Some(true) {
+        service.check_drain_keeps_owner_key().await?;
+    }
     service.driver.change_layout(change).await?;
     Ok(answer(&service).await?)
 }

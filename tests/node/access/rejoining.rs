@@ -43,6 +43,52 @@ fn the_reminder_to_back_up_the_owner_key_ends_with_the_backup() {
 }
 
 #[test]
+fn the_only_holder_of_the_owner_key_is_neither_drained_nor_forgotten() {
+    let mut founder = Node::start(&["--closed"]);
+    let mut member = founder.add_member(&[]);
+    closed::run(&founder, &["settings", "copies=1"]);
+    assert!(closed::failure(&founder, &["drain", "--force"]).contains("key backup"));
+    founder.as_admin("POST", "/-/placement?drain=true").problem(409);
+    assert_eq!(founder.read("/-/placement").json()["draining"], false);
+
+    let backup = closed::run(&founder, &["key", "backup"]);
+    eventually("the other node offers its space", || founder.read("/-/placement").json()["copies_elsewhere"] == 1);
+    assert!(run(at(&founder), &["drain"]).expect(0).said.contains("--join owner.key"));
+    let id = founder.id().to_owned();
+    founder.server.terminate();
+    eventually("it has left", || closed::states(&member) == ["alive", "left"]);
+    assert!(closed::failure(&member, &["forget", &id, "--yes"]).contains("--join owner.key"));
+    member.as_admin("DELETE", &format!("/members/{id}")).problem(409);
+
+    member.server.terminate();
+    member.restart_with(&["--join", backup.trim()]);
+    eventually("it is forgotten", || member.as_admin("DELETE", &format!("/members/{id}")).status == 204);
+}
+
+#[test]
+fn a_drained_node_does_not_count_as_a_holder_of_the_owner_key() {
+    let founder = Node::start(&["--closed"]);
+    let heir = Node::start(&["--join", closed::run(&founder, &["key", "backup"]).trim()]);
+    eventually("both offer space", || [&founder, &heir].iter().all(|node| node.read("/-/placement").json()["copies_elsewhere"] == 1));
+    closed::run(&founder, &["settings", "copies=1"]);
+    eventually("the setting has spread", || heir.read("/-/placement").json()["copies"] == "1");
+    assert_eq!(["true", "false"].map(|drain| heir.as_admin("POST", &format!("/-/placement?drain={drain}")).status), [200; 2]);
+    assert_eq!(founder.as_admin("POST", "/-/placement?drain=true").status, 200);
+    eventually("the drain is known", || heir.read("/-/placement").json()["copies_elsewhere"] == 0);
+    assert!(heir.as_admin("POST", "/-/placement?drain=true").problem(409).contains("owner key"));
+}
+
+#[test]
+fn the_holder_of_a_lost_owner_key_can_be_forgotten_on_request() {
+    let mut founder = Node::start(&["--closed"]);
+    let member = founder.add_member(&[]);
+    founder.server.terminate();
+    eventually("it has left", || closed::states(&member) == ["alive", "left"]);
+    closed::run(&member, &["forget", founder.id(), "--yes", "--without-owner-key"]);
+    assert_eq!(closed::states(&member), ["alive", "forgotten"]);
+}
+
+#[test]
 fn a_founder_that_lost_its_disk_is_diagnosed_on_both_sides_and_rejoins_with_the_key_backup() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut founder = Node::start_with(Start { flags: vec!["--closed".into()], log: Some(log.path().into()), ..Start::default() });
