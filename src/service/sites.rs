@@ -195,8 +195,8 @@ impl Service {
         self.load(&self.sites.releases, bucket, &release.index_key(), parse_index).await
     }
 
-    /// The rules in those of a plain bucket's rule files that `may_read` allows. If one has an error, the log says so, and
-    /// no rule applies.
+    /// The rules in those of a plain bucket's rule files that `may_read` allows. Fails if one has an error, because the
+    /// rule that is not understood may be meant to protect the site.
     pub async fn rules(&self, bucket: &str, may_read: impl Fn(&str) -> bool) -> Result<Arc<Rules>, Error> {
         let find = |name: &str| self.find_live(self.buckets.id(bucket, name)).map(|found| found.filter(|_| may_read(name)));
         let files = [find(RULE_FILES[0])?, find(RULE_FILES[1])?];
@@ -206,10 +206,10 @@ impl Service {
             for (text, file) in texts.iter_mut().zip(files) {
                 *text = if let Some(file) = file { String::from_utf8_lossy(&self.read_whole(file).await?).into() } else { String::new() };
             }
-            let rules = Rules::parse(&texts).inspect_err(|error| tracing::warn!(bucket, "the rules of this site are not applied: {error}"));
-            Ok::<_, Error>((rules.map(Arc::new), texts.concat().len() as u64))
+            Ok::<_, Error>((Rules::parse(&texts).map(Arc::new), texts.concat().len() as u64))
         };
-        Ok(self.sites.rules.get_or_insert_async(&ContentHash::of(hashes.as_flattened()), Box::pin(parse)).await?.0.unwrap_or_default())
+        let (rules, _) = self.sites.rules.get_or_insert_async(&ContentHash::of(hashes.as_flattened()), Box::pin(parse)).await?;
+        rules.map_err(|why| Error::internal(format_args!("the site {bucket} is not served until its rules are corrected: {why}")))
     }
 
     async fn load<T>(

@@ -1,6 +1,7 @@
 //! The commands for sites with releases: `publish`, `releases` and `rollback` (proposal 0050).
 
 mod folder;
+mod netlify;
 mod release;
 
 use std::path::PathBuf;

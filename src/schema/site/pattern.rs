@@ -18,7 +18,11 @@ pub(super) type Captures<'a> = Vec<(&'a str, &'a str)>;
 
 impl Pattern {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let path = text.strip_prefix('/').filter(|path| !path.contains(['?', ' ', '\t']) && path.matches('*').count() <= 1);
+        // The error does not quote the rest of such a line, which may be a password.
+        if text.contains(char::is_whitespace) {
+            return Err("a path cannot contain a space; write %20, and put each header on a line of its own".to_owned());
+        }
+        let path = text.strip_prefix('/').filter(|path| !path.contains('?') && path.matches('*').count() <= 1);
         let path = path.ok_or_else(|| format!("{text:?} must be a path that starts with /, has no query, and has at most one *"))?;
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let (fixed, splat) = match path.split_once('*') {

@@ -59,6 +59,71 @@ fn a_plain_bucket_follows_the_same_rules_once_it_is_public() {
     check(&node);
 }
 
+const PASSWORD_RULE: &str = "/*\n  basic-auth: team:hunter2";
+
+/// Checks that a visitor gets neither the page nor the password.
+fn assert_closed(node: &Node) {
+    for path in ["/", "/index.html", "/_headers"] {
+        let answer = visit(node, path);
+        let shown = format!("{:?} {}", answer.headers, answer.text());
+        assert!(answer.status == 500 && !shown.contains("hunter2") && !shown.contains("for the team"), "{path}: {shown}");
+    }
+}
+
+#[test]
+fn a_password_rule_is_refused_by_publish_and_by_the_node() {
+    let node = Node::locked();
+    let folder = Folder::with(&[("index.html", "for the team"), ("_headers", PASSWORD_RULE)]);
+    let said = folder.publish(&node, &[]).expect(1).said;
+    assert!(said.contains("_headers:2: Basic-Auth") && !said.contains("hunter2"), "{said}");
+
+    // Another publisher may write any index.
+    folder.write("_headers", "");
+    folder.publish(&node, &[]).expect(0);
+    let upload = node.read("/site/-/head").json()["releases"][0]["upload"].as_str().unwrap().to_owned();
+    let path = format!("/site/-/files/{upload}.json");
+    let mut index = node.read(&path).json();
+    index["rules"][1] = PASSWORD_RULE.into();
+    assert_eq!(node.write(&path, index.to_string().as_bytes()).status, 200);
+    assert_closed(&node);
+}
+
+#[test]
+fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
+    let node = Node::locked_with(&["--host", &format!("{NAME}=site")]);
+    admin(&node, &["put", Folder::with(&[("index.html", "for the team")]).path(), "--to", "site", "--public"]).expect(0);
+    for (file, rule) in [("/site/_headers", PASSWORD_RULE), ("/site/_redirects", "/* /:splat 200! Role=admin")] {
+        node.write(file, rule.as_bytes());
+        assert_closed(&node);
+        node.as_admin("DELETE", file);
+        assert_eq!(visit(&node, "/").status, 200);
+    }
+}
+
+#[test]
+fn the_rules_in_netlify_toml_are_not_ignored_in_silence() {
+    let node = Node::locked();
+    let project = Folder::with(&[("dist/index.html", "page"), ("netlify.toml", "[build]\npublish = 'dist'")]);
+    let dist = format!("{}/dist", project.path());
+    let publish = || admin(&node, &["publish", &dist, "site", "--domain", NAME]);
+    assert!(!publish().expect(0).said.contains("netlify.toml"));
+    project.write("netlify.toml", "[[redirects]]\nfrom = '/basic-auth'\nto = '/'");
+    assert!(publish().expect(0).said.contains("netlify.toml are not applied"));
+    for settings in [
+        "[[headers]]\nfor = '/*'\n[headers.values]\nBasic-Auth = 'team:hunter2'",
+        "[[redirects]]\nfrom = '/*'\nconditions = { Role = ['admin'] }",
+        "Basic-Auth: hunter2",
+    ] {
+        project.write("netlify.toml", settings);
+        let said = publish().expect(1).said;
+        assert!(said.contains("netlify.toml") && !said.contains("hunter2"), "{said}");
+    }
+    project.write("netlify.toml", "");
+    project.write("dist/netlify.toml", "[build.environment]\nTOKEN = 'secret'");
+    publish().expect(0);
+    assert_eq!(visit(&node, "/netlify.toml").status, 404);
+}
+
 #[test]
 fn put_deletes_only_the_visible_files_of_its_folder_that_are_gone() {
     let node = Node::locked();

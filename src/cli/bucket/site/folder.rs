@@ -9,6 +9,7 @@ use gossip_cdn_schema::site::{RULE_FILES, Rules};
 use tokio::task::spawn_blocking;
 use walkdir::WalkDir;
 
+use super::netlify;
 use crate::error::CommandError;
 use crate::put::is_hidden;
 use crate::screen::{Screen, printable};
@@ -30,6 +31,7 @@ impl Folder {
         }
         let folder = spawn_blocking(move || Self::scan(root)).await.map_err(|error| CommandError::Failed(error.to_string()))??;
         Rules::parse(&folder.rules).map_err(|error| CommandError::Failed(printable(&folder.root.join(error).to_string_lossy())))?;
+        netlify::check(screen, &folder.root)?;
         if folder.files.is_empty() {
             return Err(CommandError::Failed(format!("{} has no files, so nothing was published", folder.root.display())));
         }
@@ -60,6 +62,7 @@ impl Folder {
             Some(which) => {
                 self.rules[which] = std::fs::read_to_string(file).map_err(|error| CommandError::of_file("read", file, &error))?
             }
+            None if path == netlify::FILE => {}
             None => drop(self.files.insert(path.to_owned(), hash_of(file)?)),
         }
         Ok(())
