@@ -33,8 +33,8 @@ pub struct PublishArgs {
     /// Publish a preview of this name instead, such as pr-7. It is served under the site's *. domain for 30 days
     #[arg(long, value_name = "NAME", value_parser = label)]
     preview: Option<String>,
-    /// Serve the site under this host name at all your nodes from now on; *.example.org serves its previews. May be given
-    /// several times, and needs the admin right
+    /// Serve the site under this host name at all your nodes from now on; *.example.org serves its previews, and is
+    /// the only form allowed with --preview. May be given several times, and needs the admin right
     #[arg(long, value_name = "NAME")]
     domain: Vec<String>,
     /// Stop serving the site under this host name
@@ -80,12 +80,20 @@ fn label(text: &str) -> Result<String, &'static str> {
 
 pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome {
     let PublishArgs { folder, site, preview, domain, remove_domain, forget, connection } = arguments;
+    if let Some(plain) = domain.iter().find(|name| preview.is_some() && !name.starts_with("*.")) {
+        return Err(CommandError::Usage(format!(
+            "{plain} would show the live release, not the preview; with --preview, give a domain such as '*.preview.example.org'"
+        )));
+    }
     let folder = Folder::read(screen, folder).await?;
     let client = if domain.is_empty() && remove_domain.is_empty() { connection.client().await? } else { connection.admin().await? };
     let bucket = super::make(&client, &site, None).await?;
     let is_site = bucket["site"] == true;
     if !is_site {
         check_new(&client, &site, preview.is_some()).await?;
+    }
+    if let Some(preview) = &preview {
+        check_preview_names(&client, &bucket, &domain, preview).await?;
     }
     // The settings are checked first and changed last, so a failure shows visitors nothing new.
     let names = |names: Vec<String>| (!names.is_empty()).then(|| names.join(",").to_ascii_lowercase());
@@ -107,7 +115,32 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
         let example = if preview.is_some() { "'*.preview.example.org'" } else { "www.example.org" };
         screen.note(&format!("it has no host name at this node; publish it again with --domain {example}"));
     }
-    links.iter().try_for_each(|link| screen.line(link)).map(|()| Tally::default())
+    if preview.is_some() && links.iter().any(|link| link.starts_with("https:")) {
+        screen.note("a preview opens over HTTPS only with a wildcard certificate, from --tls-cert or a proxy; --acme gets none for it");
+    }
+    for link in &links {
+        screen.line(link)?;
+    }
+    Ok(Tally::default())
+}
+
+/// Fails if a host name of a preview leads to something else. An exact name comes before one with a `*`.
+async fn check_preview_names(client: &Client, bucket: &Value, added: &[String], preview: &str) -> Result<(), CommandError> {
+    let own = Vec::from_iter(entries(bucket, "site_names").filter_map(Value::as_str));
+    // A key for one site may not list the names of the others.
+    let all: Value = match client.json("/-/sites").await {
+        Err(CommandError::Denied(_)) => Value::Null,
+        listed => listed?,
+    };
+    let is_taken = |host: &String| own.contains(&host.as_str()) || entries(&all, "sites").any(|site| site["name"] == *host);
+    let parents = own.iter().copied().chain(added.iter().map(String::as_str)).filter_map(|name| name.strip_prefix('*'));
+    match parents.map(|parent| format!("{preview}{parent}").to_ascii_lowercase()).find(is_taken) {
+        None => Ok(()),
+        Some(host) => Err(CommandError::Conflict(format!(
+            "{} shows a live site, so it cannot show this preview; give the preview another name",
+            printable(&host)
+        ))),
+    }
 }
 
 /// Fails unless a bucket that is no site may become one.

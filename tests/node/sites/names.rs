@@ -9,15 +9,43 @@ use crate::commands::cli::{at, run_with};
 fn a_preview_has_its_own_name_and_leaves_the_live_release_alone() {
     let node = Node::locked();
     Folder::with(&[("index.html", "live")]).publish(&node, &[]).expect(0);
-    let printed =
-        Folder::with(&[("index.html", "draft")]).publish(&node, &["--preview", "pr-7", "--domain", "*.try.example.org"]).expect(0);
+    let draft = Folder::with(&[("index.html", "draft")]);
+    let printed = admin(&node, &["publish", draft.path(), "site", "--preview", "pr-7", "--domain", "*.try.example.org"]).expect(0);
     assert_eq!(printed.text().trim(), node.url("/").replace("127.0.0.1", "pr-7.try.example.org"));
     let preview = node.get_with("/", &[("host", "PR-7.try.example.org")]);
     assert_eq!((preview.text().as_str(), preview.header("x-robots-tag")), ("draft", "noindex"));
     assert_eq!((visit(&node, "/").text().as_str(), node.get_with("/", &[("host", "pr-8.try.example.org")]).status), ("live", 404));
     admin(&node, &["bucket", "private", "site"]).expect(0);
-    Folder::with(&[("index.html", "draft")]).publish(&node, &["--preview", "pr-7"]).expect(4);
+    admin(&node, &["publish", draft.path(), "site", "--preview", "pr-7"]).expect(4);
     assert_ne!(visit(&node, "/").text(), "live");
+}
+
+#[test]
+fn the_link_of_a_preview_never_shows_a_live_site() {
+    let node = Node::locked_with(&["--origin", "shop.example.org=http://127.0.0.1:9"]);
+    Folder::with(&[("index.html", "live")]).publish(&node, &[]).expect(0);
+    let draft = Folder::with(&[("index.html", "draft")]);
+    let preview = |name, domain| admin(&node, &["publish", draft.path(), "site", "--preview", name, "--domain", domain]);
+    assert!(preview("pr-7", "pr-7.example.org").expect(2).said.contains("would show the live release"));
+    for taken in ["www", "shop"] {
+        assert!(preview(taken, "*.Example.org").expect(4).said.contains("shows a live site"), "{taken}");
+    }
+    assert_eq!(admin(&node, &["releases", "site"]).expect(0).lines().len(), 2, "a heading and the live release");
+
+    preview("pr-7", "*.example.org").expect(0);
+    let key = node.issue(&["read,write,delete:site"]);
+    for (name, code) in [("www", 4), ("pr-8", 0)] {
+        run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &["publish", draft.path(), "site", "--preview", name]).expect(code);
+    }
+}
+
+#[test]
+fn an_https_link_of_a_preview_comes_with_what_it_needs() {
+    let node = Node::locked_with(&["--public-url", "https://cdn.example.net"]);
+    let draft = Folder::with(&[("index.html", "draft")]);
+    let printed = admin(&node, &["publish", draft.path(), "site", "--preview", "pr-7", "--domain", "*.try.example.org"]).expect(0);
+    assert_eq!(printed.text().trim(), "https://pr-7.try.example.org/");
+    assert!(printed.said.contains("wildcard certificate"), "{}", printed.said);
 }
 
 #[test]
