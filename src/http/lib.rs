@@ -15,7 +15,7 @@
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the console |
 //! | `operations` | the labels of a request in the metrics |
-//! | `syntax` | header fields: multipart ranges, preconditions, digests, content negotiation |
+//! | `syntax` | header fields: multipart ranges, digests, content negotiation |
 
 mod admin;
 mod auth;
@@ -265,10 +265,16 @@ pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_we
     Ok(answer)
 }
 
-/// Parses the key or blob that a request names, and authenticates the request.
+/// Parses the key or blob that a request names, and authenticates the request. Refuses preconditions on
+/// anything but a file, because no other route evaluates them.
 async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let service = auth::service_of(request)?;
     let key = KeyPath::parse(request, service).await?;
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
-    auth::admit(request, service, key, blob_in(request.match_info().as_str())?).await
+    auth::admit(request, service, key, blob_in(request.match_info().as_str())?).await?;
+    if request::preconditions_of(request.headers()).must_be_evaluated(request.method().is_safe()) && !operations::is_for_file(request) {
+        let detail = "Only blobs and objects support preconditions such as If-Match; nothing was changed.";
+        return Err(Error::Invalid("bad-precondition", detail.to_owned()));
+    }
+    Ok(())
 }

@@ -26,12 +26,7 @@ fn kind_of(request: &HttpRequest) -> RequestKind {
         let known = gossip::route_names().find(|name| *name == call);
         return known.map_or(RequestKind::other("peer"), |operation| RequestKind { api: "peer", operation });
     }
-    let is_upload = || match *method {
-        Method::PUT => path.rfind('/') == Some(0),
-        Method::POST => path == "/blobs",
-        _ => false,
-    };
-    if is_payload(path) || split(path).is_some() || is_upload() {
+    if is_for_file(request) {
         return on_file("http", method);
     }
     let operation = match path.strip_prefix("/-").unwrap_or(path).split('/').nth(1).unwrap_or_default() {
@@ -42,6 +37,17 @@ fn kind_of(request: &HttpRequest) -> RequestKind {
         _ => return RequestKind::other("http"),
     };
     RequestKind { api: "http", operation }
+}
+
+/// Whether a request reads, writes or deletes a file or a folder.
+pub(crate) fn is_for_file(request: &HttpRequest) -> bool {
+    let path = request.path();
+    let is_upload = match *request.method() {
+        Method::PUT => path.rfind('/') == Some(0),
+        Method::POST => path == "/blobs",
+        _ => false,
+    };
+    is_upload || is_payload(path) || split(path).is_some()
 }
 
 /// The kind of a request for a file or a folder.

@@ -2,6 +2,5 @@
 
 pub(crate) mod accept;
 pub(crate) mod byteranges;
-pub(crate) mod conditional;
 pub(crate) mod digests;
 pub(crate) mod disposition;

@@ -33,7 +33,7 @@ use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
-use super::{Api, Call, declared, forward, validation, xml};
+use super::{Api, Call, conditions, declared, forward, validation, xml};
 
 /// The only operations that a client without a key may call. What they ask for must also be public.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
@@ -128,6 +128,7 @@ impl Call {
         let is_welcome = self.header("origin").is_some_and(|origin| self.guards.origins.allow(origin, ""));
         self.is_shared.set(is_proven || is_public || is_welcome);
         self.exposure.set(allowed?);
+        conditions::check(self, operation)?;
         if let Some(bucket) = bucket {
             self.bucket_name.get_or_init(|| bucket.to_owned());
         }

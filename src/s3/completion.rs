@@ -16,7 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
 
 use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Checksummer, FULL, KIND, hex, with_checksum};
-use super::conditions::{Preconditions, unwritten};
+use super::conditions::{condition, unwritten, write_options};
 use super::errors::{ApiError, api_error};
 use super::write::noted_tag;
 use super::{Answer, Call, layout};
@@ -61,13 +61,9 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
         plan.object.system_metadata.retain(|name, _| !name.starts_with(CHECKSUM));
         plan.object.system_metadata.extend([(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)]);
     }
-    let expected = Preconditions::of(call);
+    let options = write_options(call, condition(call)?);
     let joining = join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal());
-    call.service
-        .multipart
-        .complete(call.client(), (upload, lock), size, expected.options(call), joining)
-        .await
-        .map_err(|error| unwritten(error, expected.tag.is_some()))
+    call.service.multipart.complete(call.client(), (upload, lock), size, options, joining).await.map_err(|error| unwritten(call, error))
 }
 
 /// The parts that the client names, if they can make an object.

@@ -21,7 +21,7 @@ use s3s::{S3Response, dto};
 
 use super::buckets::encryption;
 use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Intake, KIND, Metadata, with_checksum};
-use super::conditions::is_modified;
+use super::conditions::{is_modified, source_preconditions};
 use super::errors::{ApiError, api_error};
 use super::layout::PARTS;
 use super::read::{find, metadata_of, tag_of};
@@ -106,7 +106,7 @@ pub(super) async fn find_source(call: &Call, source: &dto::CopySource) -> Result
 }
 
 fn check_conditions(call: &Call, source: &Found) -> Result<(), ApiError> {
-    if is_modified(call, "x-amz-copy-source-", source)? { Ok(()) } else { Err(ApiError::precondition()) }
+    if is_modified(call, &source_preconditions(call), source)? { Ok(()) } else { Err(ApiError::precondition()) }
 }
 
 /// Opens the source of a copy, or a newer version that the client may read and that meets the conditions too. Returns

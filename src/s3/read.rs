@@ -17,7 +17,7 @@ use send_wrapper::SendWrapper;
 use super::access::refusal;
 use super::caching::{self, CACHE_HEADERS};
 use super::checksums::{CHECKSUM, KIND, Metadata, with_checksum};
-use super::conditions::is_modified;
+use super::conditions::{is_modified, preconditions};
 use super::errors::{ApiError, api_error};
 use super::versions::version_id;
 use super::{Answer, Call, layout, list, seconds, timestamp};
@@ -95,7 +95,8 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
         call.tell_version(&config, (object, *size), found.written(), config.versioning.map(|_| object.version_id()));
         call.tell_annotations(object);
     }
-    let is_modified = is_modified(call, "", found)?;
+    let preconditions = preconditions(call);
+    let is_modified = is_modified(call, &preconditions, found)?;
     let kept = object.iter().flat_map(|object| served_headers(object));
     let overrides = call.parameters.iter().filter_map(|(name, value)| Some((name.strip_prefix("response-")?, value.as_str())));
     let overrides = overrides.filter(|(name, _)| *name == "content-type" || HEADERS.contains(name));
@@ -109,7 +110,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
         error.set_headers(headers);
         return Err(ApiError(error));
     }
-    let (range, checksum) = match (range.filter(|_| call.header("if-range").is_none_or(|held| held == tag)), part) {
+    let (range, checksum) = match (range.filter(|_| preconditions.allows_range(&found.payload, &found.record, call.now())), part) {
         (None, None) => (None, None),
         (Some(range), None) => (Some(range.check(*size).map_err(|_| outside(call, *size))?), None),
         (None, Some(number)) => part_of(found, number, &mut headers)?.unzip(),

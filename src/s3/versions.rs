@@ -1,5 +1,6 @@
 //! Implements versioning and object lock: their settings, retentions, legal holds, and the headers about a version.
 
+use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::Action;
@@ -15,7 +16,7 @@ use percent_encoding::{CONTROLS, utf8_percent_encode};
 use s3s::{S3Response, dto};
 
 use super::buckets::encryption;
-use super::conditions::Preconditions;
+use super::conditions::write_options;
 use super::errors::{ApiError, api_error, custom, missing};
 use super::read::find;
 use super::{Answer, Call, seconds, wall_time};
@@ -42,7 +43,7 @@ impl Call {
 
     /// Changes an entry of a version's system metadata.
     pub(super) async fn annotate<T: Default>(&self, bucket: &Bucket, key: &str, action: Action) -> Answer<T> {
-        let options = Preconditions::default().options(self);
+        let options = write_options(self, Condition::default());
         self.service.edit(&self.principal(), (bucket, key), (action, self.bypasses_governance()), &options).await?;
         Ok(S3Response::new(T::default()))
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::Payload;
+use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::Action;
@@ -27,7 +28,7 @@ use s3s::{S3Response, dto};
 
 use super::buckets::acl::acl_entry;
 use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
-use super::conditions::{Preconditions, unwritten};
+use super::conditions::{condition, condition_of_tag, unwritten, with_size_and_date, write_options};
 use super::errors::{ApiError, api_error};
 use super::versions::{hold_entry, version_id};
 use super::{Answer, Call, tags};
@@ -107,12 +108,12 @@ pub(super) async fn put(
 
 /// Writes the version of an object whose payload is here.
 pub(super) async fn publish(call: &Call, (object, media_type): (Object, String), stored: Stored) -> Result<(), ApiError> {
-    let expected = Preconditions::of(call);
+    let options = write_options(call, condition(call)?);
     let is_implicit = call.service.settings.buckets.contains(&object.bucket);
     let bucket = if is_implicit { RequiredBucket::CreatedBy(Principal::Admin) } else { RequiredBucket::Existing };
     let arrived = Arrived::of_object(stored, media_type, object, call.principal());
-    let written = call.service.buckets.put(arrived, expected.options(call), bucket).await;
-    let written = written.map_err(|error| unwritten(error, expected.tag.is_some()))?;
+    let written = call.service.buckets.put(arrived, options, bucket).await;
+    let written = written.map_err(|error| unwritten(call, error))?;
     call.copies.set(Some(written.copies));
     let Some(Payload { object: Some(object), size, .. }) = &written.payload else { return Ok(()) };
     call.tell_written(object, *size, written.version.stamp)
@@ -139,9 +140,11 @@ async fn delete(
     bucket: &Bucket,
     key: &str,
     version: Option<&str>,
-    expected: Preconditions<'_>,
+    expected: Condition,
 ) -> Result<Option<ObjectVersionId>, ApiError> {
-    let (buckets, author, options) = (&call.service.buckets, call.principal(), expected.options(call));
+    let buckets = &call.service.buckets;
+    let author = call.principal();
+    let options = write_options(call, expected);
     call.may(Right::Delete, Resource::Object(buckets.owner, &bucket.name, key))?;
     let edit = |action| call.service.edit(&author, (bucket, key), (action, call.bypasses_governance()), &options);
     let deleted = match (bucket.config.versioning, version_id(key, version)?) {
@@ -168,7 +171,8 @@ async fn delete(
 pub(super) async fn delete_object(call: &Call, input: dto::DeleteObjectInput) -> Answer<dto::DeleteObjectOutput> {
     let dto::DeleteObjectInput { bucket, key, version_id, if_match_size: size, if_match_last_modified_time: modified, .. } = input;
     let bucket = bucket_to_delete_in(call, &bucket, version_id.is_some()).await?;
-    let marker = delete(call, &bucket, &key, version_id.as_deref(), Preconditions { size, modified, ..Preconditions::of(call) }).await?;
+    let expected = with_size_and_date(condition(call)?, size, modified.as_ref());
+    let marker = delete(call, &bucket, &key, version_id.as_deref(), expected).await?;
     let version_id = marker.map(|id| id.to_string()).or(version_id);
     Ok(S3Response::new(dto::DeleteObjectOutput { delete_marker: marker.map(|_| true), version_id, request_charged: None }))
 }
@@ -181,9 +185,9 @@ pub(super) async fn delete_objects(call: &Call, input: dto::DeleteObjectsInput) 
     }
     let mut outcomes = Vec::with_capacity(objects.len());
     for group in objects.chunks(DELETES_AT_ONCE) {
-        let deletes = group.iter().map(|dto::ObjectIdentifier { key, version_id, e_tag, size, last_modified_time }| {
-            let (tag, modified) = (e_tag.as_ref().map(dto::ETag::value), last_modified_time.clone());
-            delete(call, bucket, key, version_id.as_deref(), Preconditions { tag, other_tag: None, size: *size, modified })
+        let deletes = group.iter().map(|dto::ObjectIdentifier { key, version_id, e_tag, size, last_modified_time }| async move {
+            let expected = with_size_and_date(condition_of_tag(e_tag.as_ref().map(dto::ETag::value))?, *size, last_modified_time.as_ref());
+            delete(call, bucket, key, version_id.as_deref(), expected).await
         });
         outcomes.extend(join_all(deletes).await);
         // Clients retry a request that fails, but not the keys that fail in a request that succeeds.

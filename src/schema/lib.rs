@@ -17,6 +17,7 @@ pub mod members;
 pub mod messages;
 pub mod placement;
 pub mod plural;
+pub mod preconditions;
 pub mod range;
 pub mod readiness;
 pub mod site;

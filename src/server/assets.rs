@@ -17,9 +17,11 @@ use actix_web::web::{Bytes, Data, Path};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get};
 use flate2::Compression;
 use flate2::read::GzEncoder;
+use gossip_cdn_schema::preconditions::ReadOutcome;
 use parking_lot::Mutex;
 
 use crate::problem::Problem;
+use crate::request::preconditions_of;
 
 /// A file of a page.
 #[derive(Debug, Clone, Copy)]
@@ -92,8 +94,11 @@ impl Assets {
             request.get_header::<header::AcceptEncoding>().and_then(|accepted| accepted.negotiate([&gzip, &identity].into_iter()));
         let is_gzipped = accepted == Some(gzip);
         let tag = file.entity_tag(is_gzipped);
-        let known = request.headers().get(header::IF_NONE_MATCH).and_then(|given| given.to_str().ok());
-        let is_known = known.is_some_and(|given| given.split(',').any(|given| given.trim().trim_start_matches("W/") == tag));
+        let is_known = match preconditions_of(request.headers()).of_response(Some(&tag), None) {
+            ReadOutcome::Proceed => false,
+            ReadOutcome::NotModified => true,
+            ReadOutcome::Failed => return Err(Problem::of_status(StatusCode::PRECONDITION_FAILED)),
+        };
         let mut answer = if is_known { HttpResponse::NotModified() } else { HttpResponse::Ok() };
         answer
             .insert_header((header::ETAG, tag))

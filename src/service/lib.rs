@@ -8,7 +8,7 @@
 //! | [`auth`] | authentication and authorization |
 //! | [`quota`] | limits on what a bucket may hold and a key may write |
 //! | [`barriers`], [`prefetch`] | when a read must first bring the local store up to date; what it fetches meanwhile |
-//! | [`read`], [`preconditions`] | finding a version and its bytes; conditional reads |
+//! | [`read`] | finding a version and its bytes |
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
 //! | [`multipart`], [`jobs`], [`lifecycle`] | multipart uploads; background jobs; rules of expiry |
@@ -34,7 +34,6 @@ pub mod network;
 pub mod objects;
 mod owner_key;
 pub mod pools;
-pub mod preconditions;
 pub mod prefetch;
 pub mod quota;
 pub mod read;

@@ -12,6 +12,7 @@ mod links;
 mod lists;
 mod openapi;
 mod page;
+mod preconditions;
 mod ranges;
 mod readers;
 mod replace;

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use actix_web::http::header::{self, HeaderMap};
 use gossip_cdn_schema::headers::essence;
+use gossip_cdn_server::request::preconditions_of;
 
 use super::fields::{items, joined};
 
@@ -55,8 +56,7 @@ impl Coding {
 
     /// Whether the client has a response in this coding already.
     pub(crate) fn is_held(self, response: &HeaderMap, request: &HeaderMap) -> bool {
-        let names = |tags: &str, own: &str| items(tags).any(|tag| tag.trim_start_matches("W/") == own.trim_start_matches("W/"));
-        joined(request, header::IF_NONE_MATCH).is_some_and(|tags| self.tag(response).is_some_and(|own| names(&tags, &own)))
+        self.tag(response).is_some_and(|own| preconditions_of(request).lists_copy(&own))
     }
 }
 

@@ -1,13 +1,16 @@
 //! Validators, conditional requests and ranges: those of clients, and those that the cache sends itself.
 
 use std::ops::Range;
+use std::time::{Duration, UNIX_EPOCH};
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
+use gossip_cdn_schema::preconditions::ReadOutcome;
 use gossip_cdn_schema::range::{self, Selection};
+use gossip_cdn_server::request::preconditions_of;
 
 use super::Head;
-use super::fields::{date, items, joined};
+use super::fields::{date, joined};
 
 /// The unit in which large bodies are fetched and stored, in bytes.
 pub(crate) const SLICE: u64 = 1 << 20;
@@ -22,13 +25,9 @@ pub(crate) fn is_not_modified(head: &Head, request: &HeaderMap) -> bool {
     if head.status != StatusCode::OK {
         return false;
     }
-    if let Some(tags) = joined(request, header::IF_NONE_MATCH) {
-        let own = joined(&head.headers, header::ETAG);
-        return items(&tags)
-            .any(|tag| tag == "*" || own.as_ref().is_some_and(|own| own.trim_start_matches("W/") == tag.trim_start_matches("W/")));
-    }
-    let modified = || date(&head.headers, header::LAST_MODIFIED).or_else(|| date(&head.headers, header::DATE));
-    date(request, header::IF_MODIFIED_SINCE).is_some_and(|since| modified().is_some_and(|modified| modified <= since))
+    let modified = date(&head.headers, header::LAST_MODIFIED).or_else(|| date(&head.headers, header::DATE));
+    let modified = modified.map(|time| UNIX_EPOCH + Duration::from_millis(time.0));
+    preconditions_of(request).of_response(joined(&head.headers, header::ETAG).as_deref(), modified) == ReadOutcome::NotModified
 }
 
 /// The bytes of a body of that length that a request wants. For several ranges it gets the whole body.

@@ -13,7 +13,6 @@
 //! [`gossip_cdn_service::read`] decides where the bytes come from.
 
 use std::ops::Range;
-use std::time::SystemTime;
 
 use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
@@ -25,12 +24,13 @@ use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
 use gossip_cdn_schema::links::{is_payload, link};
+use gossip_cdn_schema::preconditions::{ReadOutcome, last_modified};
 use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
+use gossip_cdn_server::request::preconditions_of;
 use gossip_cdn_service::blobs::Opened;
 use gossip_cdn_service::media::BYTES;
-use gossip_cdn_service::preconditions::{ReadOutcome, last_modified};
 use gossip_cdn_service::read::Found;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
@@ -41,7 +41,7 @@ use crate::auth::{carried_link, freshness, link_query, principal};
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
 use crate::errors::{HttpError, other_name};
 use crate::syntax::byteranges::Framing;
-use crate::syntax::{accept, conditional, digests, disposition};
+use crate::syntax::{accept, digests, disposition};
 
 /// The bytes were here.
 const HIT: &str = "gossip-cdn; hit";
@@ -225,13 +225,14 @@ pub(crate) async fn send(
         return Box::pin(super::thumbnail::answer(request, service, found)).await;
     }
     let now = (service.wall)();
+    let preconditions = preconditions_of(request.headers());
     #[expect(clippy::result_large_err, reason = "the error is a whole response, such as 304, which a box would slow down")]
     let select = |found: &Found| {
         service.authorize_version(&principal(request), found)?;
         if is_other_name(found) {
             return Err(other_name().into());
         }
-        match conditional::of_read(request.headers(), &found.payload, found.written(), now) {
+        match preconditions.of_read(&found.payload, found.written(), now) {
             ReadOutcome::Failed => return Err(Error::Precondition(Some(found.payload.hash)).into()),
             ReadOutcome::NotModified => return Err(Unread::Answered(not_modified(subject_of(request, found, query, policy, now)))),
             ReadOutcome::Proceed => {}
@@ -239,7 +240,8 @@ pub(crate) async fn send(
         if request.method() == Method::HEAD {
             return Err(Unread::Answered(head(request, service, subject_of(request, found, query, policy, now), started)?));
         }
-        let parts = parts_of(request.headers(), &found.payload, conditional::strong_date(&found.record, now))?;
+        let allows_range = preconditions.allows_range(&found.payload, &found.record, now);
+        let parts = if allows_range { parts_of(request.headers(), &found.payload)? } else { Vec::new() };
         Ok((parts.first().cloned().unwrap_or(0..found.payload.size), (parts, started.elapsed())))
     };
     let found = found.with(request.extensions_mut().remove());
@@ -338,12 +340,9 @@ pub(crate) fn only_range(request: &HttpRequest, size: u64) -> Option<Range<u64>>
     if let Selection::Part(part) = select(request.headers().get(header::RANGE)?.to_str().ok()?, size) { Some(part) } else { None }
 }
 
-/// The requested parts; none if the client gets the whole. `dated` is the payload's strong date.
-fn parts_of(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -> Result<Vec<Range<u64>>, Error> {
+/// The requested parts; none if the client gets the whole.
+fn parts_of(headers: &HeaderMap, payload: &Payload) -> Result<Vec<Range<u64>>, Error> {
     let Some(value) = headers.get(header::RANGE).and_then(|value| value.to_str().ok()) else { return Ok(Vec::new()) };
-    if !conditional::if_range_holds(headers, payload, dated) {
-        return Ok(Vec::new());
-    }
     match select(value, payload.size) {
         Selection::Whole => Ok(Vec::new()),
         Selection::Part(part) => Ok(vec![part]),

@@ -4,7 +4,9 @@ use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_schema::preconditions::ReadOutcome;
 use gossip_cdn_server::content_policy::ContentPolicy;
+use gossip_cdn_server::request::preconditions_of;
 use gossip_cdn_service::read::Found;
 use gossip_cdn_service::read::thumbnails::Thumbnail;
 use gossip_cdn_service::{Error, Service};
@@ -16,7 +18,11 @@ pub(super) async fn answer(request: &HttpRequest, service: &Service, found: Foun
     let none = || Error::NotFound("no-thumbnail", "This file has no thumbnail.".to_owned());
     let Thumbnail { media_type, bytes } = service.thumbnail(&principal(request), found).await?.ok_or_else(none)?;
     let tag = entity_tag(&ContentHash::of(&bytes));
-    let is_known = request.headers().get(header::IF_NONE_MATCH).is_some_and(|known| *known == tag);
+    let is_known = match preconditions_of(request.headers()).of_response(Some(&tag), None) {
+        ReadOutcome::Proceed => false,
+        ReadOutcome::NotModified => true,
+        ReadOutcome::Failed => return Err(Error::Precondition(None)),
+    };
     let mut answer = if is_known { HttpResponse::NotModified() } else { HttpResponse::Ok() };
     answer.insert_header((header::ETAG, tag)).insert_header((header::CACHE_CONTROL, "no-cache"));
     answer.insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"));

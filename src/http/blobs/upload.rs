@@ -28,7 +28,7 @@ use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_schema::time::Span;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
-use gossip_cdn_server::request::client_of;
+use gossip_cdn_server::request::{client_of, preconditions_of};
 use gossip_cdn_service::auth::{Denial, Principal, Resource, Shared};
 use gossip_cdn_service::blobs::{Arrived, Copies, WriteOptions};
 use gossip_cdn_service::buckets::RequiredBucket;
@@ -42,7 +42,7 @@ use crate::auth::may::{May, MayCreate};
 use crate::errors::refuse_upload;
 use crate::links::origin_of;
 use crate::syntax::disposition::clean_name;
-use crate::syntax::{accept, conditional, digests};
+use crate::syntax::{accept, digests};
 use crate::{NO_STORE, body, page, shares};
 
 /// The path of [`put_named`].
@@ -423,9 +423,7 @@ fn describe(request: &HttpRequest, service: &Service, origin: &str, written: &Wr
 
 /// The options of a write: its preconditions, and the name of the request if it has one.
 pub(crate) fn options(headers: &HeaderMap, copies: Copies) -> Result<WriteOptions, Error> {
-    let condition = conditional::of_write(headers).map_err(|conditional::Malformed| {
-        Error::Invalid("bad-precondition", "If-Match and If-None-Match must be * or a list of entity tags in quotes.".to_owned())
-    })?;
+    let condition = preconditions_of(headers).of_write().map_err(|error| Error::Invalid("bad-precondition", error.to_string()))?;
     let bad_name = || Error::Invalid("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned());
     let name = headers.get("idempotency-key").map(|name| name.to_str().ok().filter(|name| !name.is_empty()).ok_or_else(bad_name));
     Ok(WriteOptions { condition, name: name.transpose()?.map(str::to_owned), copies, ..WriteOptions::default() })

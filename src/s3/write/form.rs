@@ -52,6 +52,7 @@ pub(crate) async fn post_object(call: &Call, bucket: &str) -> Result<HttpRespons
     call.admit_form(is_signed, bucket, &key).await?;
     let headers = headers_of(&fields)?;
     call.form.get_or_init(|| headers);
+    crate::conditions::check(call, "PostObject")?;
     validation::check_wishes(call)?;
 
     let size = Cell::new(0);
