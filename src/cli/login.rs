@@ -1,13 +1,14 @@
 //! The `login` and `logout` commands, and the file in which they save access keys.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind, IsTerminal as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use console::Term;
+use gossip_cdn_platform::file::replace;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -70,10 +71,8 @@ impl Logins {
     /// Replaces the file atomically with one that only this user can read.
     fn write(&self, file: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(file))?;
-        let temporary = file.with_extension(std::process::id().to_string());
-        let mut output = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let written = writeln!(output, "{}", serde_json::to_string_pretty(self)?).and_then(|()| output.sync_all());
-        written.and_then(|()| fs::rename(&temporary, file)).inspect_err(|_| drop(fs::remove_file(&temporary)))
+        let text = serde_json::to_string_pretty(self)? + "\n";
+        replace(file, &file.with_extension(std::process::id().to_string()), text.as_bytes()).map(drop)
     }
 }
 

@@ -15,14 +15,14 @@ mod issued;
 pub(crate) mod sharing;
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_platform::file::replace;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
 use instant_acme::{Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy};
@@ -235,13 +235,10 @@ impl Renewer {
 
 /// Replaces a file with one that only this user can read. After a crash it has the old or the new bytes.
 async fn keep(file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeError> {
-    let (to, new) = (file.clone(), file.with_extension("new"));
+    let to = file.clone();
     let written = spawn_blocking(move || {
         to.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let mut open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        open.write_all(&secret)?;
-        open.sync_all()?;
-        fs::rename(new, to)
+        replace(&to, &to.with_extension("new"), &secret).map(drop)
     });
     written.await.map_err(io::Error::other).flatten().map_err(|error| AcmeError::File(file, error))
 }

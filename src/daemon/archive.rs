@@ -14,6 +14,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_http::describe_message;
+use gossip_cdn_platform::file::publish;
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_store::Store;
 use tokio::sync::watch;
@@ -53,8 +54,7 @@ pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<
     if messages == 0 {
         return fs::remove_file(unfinished);
     }
-    file.into_inner()?.sync_data()?;
-    fs::rename(unfinished, &path)?;
+    publish(&file.into_inner()?, &unfinished, &path)?;
     tracing::warn!(history = %founding.id, messages, file = %path.display(), "this node has left a message history, and saved its messages");
     Ok(())
 }

@@ -7,10 +7,12 @@
 //! | [`clock`] | the operating system's time and random bytes |
 //! | [`stream`], [`address`] | a plain or TLS connection; whether an address is private |
 //! | [`tls`] | mutual TLS with the keys of nodes, and the authorities that this machine trusts |
+//! | [`mod@file`] | replacing a file atomically and durably |
 //! | [`admin_key`] | the credential in a node's data folder |
 
 pub mod address;
 pub mod admin_key;
 pub mod clock;
+pub mod file;
 pub mod stream;
 pub mod tls;

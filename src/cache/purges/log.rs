@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::purge::{PurgeList, Purges};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -77,12 +78,9 @@ impl PurgeLog {
     }
 
     fn write_snapshot(&self, node: NodeId) -> io::Result<File> {
-        let (snapshot, new) = (line(&(node, &*self.read()))?, self.folder.join("purges.new"));
+        let snapshot = line(&(node, &*self.read()))?;
         fs::create_dir_all(&self.folder)?;
-        let mut file = File::create(&new)?;
-        file.write_all(&snapshot).and_then(|()| file.sync_data())?;
-        fs::rename(new, self.folder.join(FILE))?;
-        File::open(&self.folder)?.sync_all().map(|()| file)
+        replace(&self.folder.join(FILE), &self.folder.join("purges.new"), &snapshot)
     }
 
     fn discard(&self, error: &io::Error) -> io::Result<()> {

@@ -15,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_model::ContentHash;
+use gossip_cdn_platform::file::{publish, replace};
 use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PIECES, PREVIOUS, piece_path};
 
 use crate::error::CommandError;
@@ -160,11 +161,11 @@ impl BackupFolder {
         let commit = || {
             let (shelves, draft) = (self.dir.join(PIECES), self.temporary(0));
             names(&shelves)?.iter().try_for_each(|shelf| sync(&shelves.join(shelf)))?;
-            create(&draft)?.write_all(&serde_json::to_vec_pretty(manifest)?)?;
+            let mut file = create(&draft)?;
+            file.write_all(&serde_json::to_vec_pretty(manifest)?)?;
             [&draft, &shelves, &self.dir].into_iter().try_for_each(|path| sync(path))?;
             let obsolete = if manifest.unreadable > 0 { self.keep_previous()? } else { self.drop_previous()? };
-            fs::rename(&draft, self.dir.join(MANIFEST))?;
-            sync(&self.dir)?;
+            publish(&file, &draft, &self.dir.join(MANIFEST))?;
             obsolete.difference(&self.needed).try_for_each(|hash| fs::remove_file(piece_path(&self.dir, *hash)))?;
             empty_tmp(&self.dir)
         };
@@ -177,10 +178,7 @@ impl BackupFolder {
         if let Some(kept) = Manifest::parse(fs::read(&path))? {
             return Ok(Some(present.database).filter(|dump| *dump != kept.database && self.held.contains(dump)).into_iter().collect());
         }
-        create(&draft)?.write_all(&serde_json::to_vec_pretty(present)?)?;
-        sync(&draft)?;
-        fs::rename(&draft, path)?;
-        sync(&self.dir).map(|()| BTreeSet::new())
+        replace(&path, &draft, &serde_json::to_vec_pretty(present)?).map(|_| BTreeSet::new())
     }
 
     /// Removes the kept manifest, if there is one. Returns all pieces.

@@ -3,12 +3,13 @@
 //! The file is written before anything else, and stays until the node has caught up with its network. So neither an
 //! interrupted restore nor a restart lets a node serve the past.
 
-use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, Write as _};
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use actix_rt::ArbiterHandle;
+use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_service::readiness::{Unconfirmed, forget_predecessors};
@@ -55,11 +56,7 @@ impl Marker {
     }
 
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let mut draft = File::create(dir.join(DRAFT_NAME))?;
-        draft.write_all(&serde_json::to_vec(self)?)?;
-        draft.sync_all()?;
-        fs::rename(dir.join(DRAFT_NAME), dir.join(FILE_NAME))?;
-        File::open(dir)?.sync_all()
+        replace(&dir.join(FILE_NAME), &dir.join(DRAFT_NAME), &serde_json::to_vec(self)?).map(drop)
     }
 
     /// Reads the marker for a node that is about to start. Fails if no node may start in that folder.

@@ -7,9 +7,8 @@
 //! A restored node has a new admin key, which *inherits* the alias of the old one. So the old links keep working until
 //! the new key is changed. The new key also gets an alias of its own, because the old one may have been revoked.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use gossip_cdn_platform::clock;
@@ -96,9 +95,5 @@ fn read(file: &Path) -> io::Result<String> {
 }
 
 fn write(file: &Path, content: &str) -> io::Result<()> {
-    let draft = file.with_extension("new");
-    let mut written = File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-    written.write_all(content.as_bytes())?;
-    written.sync_all()?;
-    fs::rename(draft, file)
+    gossip_cdn_platform::file::replace(file, &file.with_extension("new"), content.as_bytes()).map(drop)
 }
