@@ -134,6 +134,11 @@ impl Cache {
         self.origins.read().get(name).cloned()
     }
 
+    /// Whether any host name has an origin.
+    pub fn has_origins(&self) -> bool {
+        self.has_origins.load(Ordering::Relaxed)
+    }
+
     /// The host names that have origins.
     pub fn names(&self) -> Vec<String> {
         self.origins.read().keys().cloned().collect()

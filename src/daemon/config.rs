@@ -642,6 +642,8 @@ mod tests {
             ("--host a=B", "--host"),
             ("--host a=one --host A=two", "--host"),
             ("--host a=site --advertise http://a:1", "--host"),
+            ("--host *.a.org=site --tls-name files.a.org", "--host"),
+            ("--host *.0.0.1=site", "--host"),
             ("--allow-origin example.org", "--allow-origin"),
             ("--s3-bucket app,B", "S3_BUCKET"),
             ("--s3-secret long-secret", "unexpected argument"),

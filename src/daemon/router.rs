@@ -12,7 +12,7 @@ use gossip_cdn_cache as cache;
 use gossip_cdn_http as http;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_s3 as s3;
-use gossip_cdn_server::guard::Guards;
+use gossip_cdn_server::guard::{self, Guards};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::metrics::RequestKind;
 use gossip_cdn_server::request::note;
@@ -51,6 +51,9 @@ pub(super) async fn route(
     if is_visitor {
         return Box::pin(serve_visitor(request, worker, origin, &https)).await;
     }
+    if let Err(problem) = check_api_host(request.request(), &guards, &worker) {
+        return Ok(request.error_response(problem));
+    }
     if request.version() == Version::HTTP_2 {
         // A browser reuses a connection for other names in its certificate. With this status, it opens a new one.
         return Ok(request.error_response(Problem::new(
@@ -68,6 +71,21 @@ pub(super) async fn route(
     };
     cors.apply(answer.headers_mut());
     Ok(answer)
+}
+
+/// Checks that the APIs and the console may answer under the request's host name. At a node with sites or origins, that
+/// must be a name that no site can get. Otherwise a site's script could later read what the console has stored there.
+fn check_api_host(request: &HttpRequest, guards: &Guards, worker: &cache::Worker) -> Result<(), Problem> {
+    // No browser has the TLS key of a node.
+    if gossip::caller_of(request).is_some() {
+        return Ok(());
+    }
+    guard::check_host(request.head())?;
+    let has_sites = request.app_data::<Data<Service>>().is_none_or(|service| !service.sites.is_empty());
+    if (has_sites || worker.cache.has_origins()) && request.path() != "/healthz" {
+        guards.hosts.check_reserved(request.head())?;
+    }
+    Ok(())
 }
 
 /// Answers what only the nodes of one owner ask each other.
@@ -117,7 +135,7 @@ async fn dispatch(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>)
         return Box::pin(s3::serve(request)).await;
     }
     http::note_kind(request.request());
-    // DNS rebinding gains nothing at a locked node, because the attacker's page has no key. So any host name will do.
+    // DNS rebinding gains nothing at a locked node, because the attacker's page has no key.
     let is_locked = request.app_data::<Data<Service>>().is_some_and(|service| service.settings.is_locked);
     if let Err(problem) = if is_locked { guards.origins.check(request.head()) } else { guards.check(request.head()) } {
         return Ok(request.error_response(problem));

@@ -13,7 +13,7 @@ use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsRes
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::guard::host_name;
+use gossip_cdn_server::guard::{Guards, host_name};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::documents::{MaxRetention, Policy, PublicUploads};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
@@ -253,11 +253,22 @@ impl BucketChange {
             if request.app_data::<Data<Worker>>().is_some_and(|worker| worker.cache.origin(name).is_some()) {
                 return Err(Error::Conflict("domain-taken", format!("{name} is the name of an origin. Remove it from --origin first.")));
             }
-            auth::service_of(request)?.add_domain(&mut site, bucket, name, host_name(request.head()).as_deref())?;
+            check_reserved_host(request)?;
+            auth::service_of(request)?.add_domain(&mut site, bucket, name)?;
         }
         config.set_document(is_site.then_some(&site));
         Ok(())
     }
+}
+
+/// Refuses a new domain if the client would lose the API by it, because it uses a name that the node does not know.
+fn check_reserved_host(request: &HttpRequest) -> Result<(), Error> {
+    if request.app_data::<Data<Guards>>().is_some_and(|guards| guards.hosts.check_reserved(request.head()).is_ok()) {
+        return Ok(());
+    }
+    let name = host_name(request.head()).unwrap_or_default();
+    let why = format!("A node with a site serves its API only under its own names. Start your nodes with --host {name} first.");
+    Err(Error::Conflict("unknown-host", why))
 }
 
 /// Refuses a mode that this node's buckets cannot have.

@@ -58,18 +58,34 @@ impl Hosts {
         bases.filter_map(|base| name.strip_suffix(base)?.strip_suffix('.')).min_by_key(|labels| labels.len()).map(str::to_owned)
     }
 
-    /// Refuses a request for another host, with 421.
+    /// Refuses a request for another host with 421, and one that names no valid host with 400.
     pub fn check(&self, request: &RequestHead) -> Result<(), Problem> {
-        let host = host(request)?;
-        if self.allow(host) {
+        if self.allow(host(request)?) {
             return Ok(());
         }
-        let host: String = split(host).map_or_else(|| host.to_owned(), |(name, _)| name).chars().take(80).collect();
-        let detail = format!(
-            "This node does not accept requests for the host name {host:?}. Use the node's IP address, or allow the name with --host."
-        );
-        Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "host", detail))
+        Err(misdirected(&valid_name(request)?, "does not accept requests for the host name"))
     }
+
+    /// Refuses a request for a name that a site could get. Unlike [`Self::check`], this allows `BUCKET.name`, and a name
+    /// without a dot, such as that of a container.
+    pub fn check_reserved(&self, request: &RequestHead) -> Result<(), Problem> {
+        let host = host(request)?;
+        if self.allow(host) || self.subdomain(host).is_some() {
+            return Ok(());
+        }
+        let name = valid_name(request)?;
+        if name.contains('.') {
+            Err(misdirected(&name, "has sites or origins, and neither they nor its API have the host name"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+fn misdirected(name: &str, why: &str) -> Problem {
+    let name: String = name.chars().take(80).collect();
+    let detail = format!("This node {why} {name:?}. Use the node's IP address, or allow the name with --host.");
+    Problem::new(StatusCode::MISDIRECTED_REQUEST, "host", detail)
 }
 
 /// The origins whose pages may change things here, besides our own.
@@ -116,9 +132,21 @@ impl Origins {
     }
 }
 
-/// The name that a request is for, in lower case and without a port.
+/// Refuses a request that names no valid host and port, with 400.
+pub fn check_host(request: &RequestHead) -> Result<(), Problem> {
+    // Most requests name an IPv4 address, which needs no further parsing.
+    if host(request)?.parse::<SocketAddrV4>().is_ok() { Ok(()) } else { valid_name(request).map(drop) }
+}
+
+/// The name that a request is for, in lower case and without a port; `None` if [`check_host`] refuses the request.
 pub fn host_name(request: &RequestHead) -> Option<String> {
-    split(host(request).ok()?).map(|(name, _)| name)
+    valid_name(request).ok()
+}
+
+fn valid_name(request: &RequestHead) -> Result<String, Problem> {
+    let invalid =
+        || Problem::new(StatusCode::BAD_REQUEST, "host", "Host must be a host name or an address. Its port is a number up to 65535.");
+    split(host(request)?).map(|(name, _)| name).ok_or_else(invalid)
 }
 
 /// The authority that a request is for: from its target if that is absolute (RFC 9112 section 3.2.2), else from `Host`.
@@ -142,9 +170,9 @@ fn split(authority: &str) -> Option<(String, Option<u16>)> {
     }
     let parsed = authority.parse::<Authority>().ok()?;
     // `Authority::port` returns `None` for an invalid port, which has to be refused here.
-    let port = match authority.strip_prefix(parsed.host())?.strip_prefix(':') {
-        None | Some("") => None,
-        Some(port) => Some(port.parse().ok()?),
+    let port = match authority.strip_prefix(parsed.host())? {
+        "" | ":" => None,
+        rest => Some(rest.strip_prefix(':').filter(|port| !port.starts_with('+'))?.parse().ok()?),
     };
     Some((normal(parsed.host()), port))
 }

@@ -101,6 +101,11 @@ impl Sites {
         site(host.clone(), None).or_else(|| host.split_once('.').and_then(|(label, rest)| site(format!("*.{rest}"), Some(label))))
     }
 
+    /// Whether no host name leads to a bucket.
+    pub fn is_empty(&self) -> bool {
+        !self.has_names.load(Ordering::Relaxed)
+    }
+
     /// The bucket of each name at this node.
     pub fn buckets(&self) -> BTreeMap<String, String> {
         self.names.read().clone()
@@ -121,8 +126,8 @@ impl Service {
             .is_some_and(|Bucket { config, .. }| config.document::<SiteSettings>().is_some() && !config.access_block().ignore_acls))
     }
 
-    /// Adds a name to the settings of a site, unless it is taken. `used` is the name by which the client has come.
-    pub fn add_domain(&self, site: &mut SiteSettings, bucket: &str, name: &str, used: Option<&str>) -> Result<(), Error> {
+    /// Adds a name to the settings of a site, unless it is taken.
+    pub fn add_domain(&self, site: &mut SiteSettings, bucket: &str, name: &str) -> Result<(), Error> {
         let is_label = |label: &str| !label.is_empty() && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         if name.len() > 253 || !name.contains('.') || !name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label) {
             return Err(Error::Invalid(
@@ -131,7 +136,7 @@ impl Service {
             ));
         }
         let taken = |why: &str| Err(Error::Conflict("domain-taken", format!("{name} {why}.")));
-        if self.is_own_name(name) || used.is_some_and(|used| covers(name, used)) {
+        if self.is_own_name(name) {
             return taken("is a name of the node's own API. Choose another one");
         }
         if let Some(other) = self.domains()?.remove(name).filter(|other| other != bucket) {
@@ -177,9 +182,7 @@ impl Service {
     }
 
     fn is_own_name(&self, name: &str) -> bool {
-        // Browsers take any name that ends in a number for an address.
-        let is_address = name.rsplit('.').next().is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
-        is_address || self.settings.own_names.iter().any(|own| covers(name, own))
+        captures_api(name, &self.settings.own_names)
     }
 
     /// The live release of a site, or a preview, as this node knows it; `None` if there is none, or if an object of it is
@@ -247,7 +250,14 @@ impl Service {
     }
 }
 
+/// Whether a name, which may start with `*.`, stands for an address, for `localhost`, or for one of the node's own names.
+pub fn captures_api(name: &str, own_names: &[String]) -> bool {
+    // Browsers take any name that ends in a number for an address.
+    let is_address = name.rsplit('.').next().is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
+    is_address || name == "localhost" || own_names.iter().any(|own| covers(name, own))
+}
+
 /// Whether a name, which may start with `*.`, stands for that host.
-pub fn covers(name: &str, host: &str) -> bool {
+fn covers(name: &str, host: &str) -> bool {
     name == host || name.strip_prefix("*.").is_some_and(|parent| host.split_once('.').is_some_and(|(_, rest)| rest == parent))
 }

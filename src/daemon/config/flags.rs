@@ -104,9 +104,9 @@ pub struct NodeArgs {
     /// and the others do not need it for a majority
     #[arg(long, env = "GOSSIP_CDN_NO_VOTE", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) no_vote: bool,
-    /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a locked node accepts
-    /// any name. With =BUCKET, the name serves only that bucket, as a website; *.NAME=BUCKET serves its previews.
-    /// May be given several times
+    /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a locked node without
+    /// sites and origins accepts any name. With =BUCKET, the name serves only that bucket, as a website; *.NAME=BUCKET
+    /// serves its previews. May be given several times
     #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',', help_heading = "Sites and origins")]
     pub(super) host: Vec<String>,
     /// Serve this host name as a cache in front of another web server, such as www.example.org=http://10.0.0.5:8080.

@@ -2,12 +2,11 @@
 //! a website.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
 use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 use gossip_cdn_runtime::peers::host_of;
-use gossip_cdn_service::sites::covers;
+use gossip_cdn_service::sites::captures_api;
 
 use super::{ConfigError, NodeConfig};
 
@@ -34,9 +33,8 @@ pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String,
 
 /// Refuses to give a bucket or an origin a name under which clients or other nodes expect the node, or both the same.
 pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
-    let addressed = config.advertise.iter().chain(&config.public_url).filter_map(|url| host_of(url));
-    let own: Vec<_> = addressed.chain(config.hosts.clone()).map(|name| normal(&name)).collect();
-    let is_own = |name: &&String| own.iter().any(|own| covers(name, own)) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok();
+    let own = own(config, config.advertise.as_deref().unwrap_or_default());
+    let is_own = |name: &&String| captures_api(name, &own);
     if let Some(name) = config.sites.keys().find(is_own) {
         return Err(ConfigError(format!(
             "--host: {name} is already used for the node's own API; use a different host name for the bucket"

@@ -1,6 +1,6 @@
 //! Tests the host names of sites and previews.
 
-use gossip_cdn_cluster::{Node, eventually};
+use gossip_cdn_cluster::{Node, ROOT, eventually, send_raw};
 
 use super::folder::{Folder, NAME, admin, visit};
 use crate::commands::cli::{at, run_with};
@@ -88,4 +88,43 @@ fn a_load_balancer_reaches_the_readiness_check_under_names_that_could_be_buckets
     let node = Node::start(&["--no-bootstrap", "--host", "blog.localhost=blog", "--origin", "shop.localhost=http://127.0.0.1:9"]);
     eventually("it is ready", || node.get("/readyz").status == 200);
     assert_eq!(["blog.localhost", "shop.localhost"].map(|name| node.get_with("/readyz", &[("host", name)]).status), [200; 2]);
+}
+
+#[test]
+fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
+    let flags = ["--host", "api.example.org", "--public-url", "https://public.example.org"];
+    let (with_site, with_origin) =
+        (Node::locked_with(&flags), Node::locked_with(&[&flags[..], &["--origin", "shop.example.net=http://127.0.0.1:9"]].concat()));
+    let ask = |node: &Node, host: &str, path: &str| node.ask_with(ROOT, "GET", path, &[("host", host)], None);
+    assert_eq!(ask(&with_site, "files.example.org", "/").status, 200);
+    with_site.write("/site/a", b"a");
+    let path = "/-/buckets/site?site=true&domain=www.example.org";
+    let refusal = with_site.ask_with(ROOT, "PATCH", path, &[("host", "files.example.org")], Some(b"")).problem(409);
+    assert!(refusal.contains("--host files.example.org"), "{refusal}");
+    assert_eq!(with_site.as_admin("PATCH", path).status, 200);
+
+    for node in [&with_site, &with_origin] {
+        node.write("/app/a", b"a");
+        for path in ["/", "/status", "/app/a", "/app/a?x-id=GetObject"] {
+            assert!(ask(node, "files.example.org", path).problem(421).contains("--host"), "{path}");
+            for host in ["API.example.org.:8443", "public.example.org", "localhost", "192.0.2.1", "[::1]:7701", "container:7701"] {
+                assert_eq!(ask(node, host, path).status, 200, "{host} {path}");
+            }
+        }
+        assert_eq!(ask(node, "app.api.example.org", "/a").text(), "a");
+        eventually("it is healthy", || ["/healthz", "/readyz"].iter().all(|path| ask(node, "files.example.org", path).status == 200));
+    }
+}
+
+#[test]
+fn a_host_with_a_bad_port_is_refused() {
+    for node in [Node::locked(), Node::locked_with(&["--host", "www.example.org=site"]), Node::alone()] {
+        for host in ["www.example.org:99999", "www.example.org:x", "www.example.org:+80", "localhost:-1", "[::1]x", "a@localhost", ""] {
+            for path in ["/", "/healthz", "/?x-id=ListBuckets"] {
+                let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+                let answer = send_raw(node.server.authority(), request.as_bytes());
+                assert!(answer.starts_with("HTTP/1.1 400"), "{host} {path}: {answer}");
+            }
+        }
+    }
 }
