@@ -1,6 +1,11 @@
 // The client for the node's HTTP API: requests, uploads, and the access key that they carry.
 //
 // The key is sent only in the Authorization header. A browser would also send a cookie with requests that other sites start.
+// The page keeps only the key of a session, and never the secret that the user has entered.
+
+import { signing as texts } from './texts.js';
+
+const DAY = 24 * 3600;
 
 /** Whether the node requires an access key. */
 export const isLocked = document.querySelector('[data-locked]') !== null;
@@ -23,11 +28,13 @@ export const onKeyChange = (listener) => { changed = listener; };
 
 addEventListener('storage', () => { if (key !== storedKey()) { key = storedKey(); changed(); } });
 
-/** Checks a key and uses it from now on. Resolves to the answer of `/-/whoami`. */
+/** Trades a key for that of a session, and uses that from now on. Resolves to the answer of `/-/whoami`. */
 export async function signIn(given, remember) {
-  const caller = await (await send('/-/whoami', {}, given)).json();
-  (remember ? localStorage : sessionStorage).setItem(STORED, given);
-  key = given;
+  const { id, secret } = await (await send(`/-/sessions?seconds=${remember ? 7 * DAY : DAY}`, { method: 'POST' }, given)).json();
+  const session = `${id}:${secret}`;
+  const caller = await (await send('/-/whoami', {}, session)).json();
+  (remember ? localStorage : sessionStorage).setItem(STORED, session);
+  key = session;
   return caller;
 }
 
@@ -37,7 +44,12 @@ function forgetKey(reason) {
   changed(reason);
 }
 
-export const signOut = () => forgetKey();
+/** Forgets the key at once, and ends its session at the node. If the node does not confirm that, the form says so. */
+export function signOut() {
+  const ending = ask('/-/sessions', { method: 'DELETE', keepalive: true });
+  forgetKey();
+  ending.catch((error) => { if (error.status !== 401 && key === null) changed(texts.notEnded); });
+}
 
 /** A request that was refused, with what the node said about it. */
 export class Refused extends Error {
@@ -61,7 +73,7 @@ export class Unreachable extends Error {}
 /** The error for a response. If the response says that the current key is not valid, this also signs out. */
 function refusal(status, text, sent) {
   const refused = Refused.of(status, text);
-  if (key !== null && sent === key && (status === 401 || refused.kind.endsWith(':plain-key'))) forgetKey(refused.message);
+  if (key !== null && sent === key && (status === 401 || refused.kind.endsWith(':plain-key'))) forgetKey(refused.kind.endsWith(':key-expired') ? texts.expired : refused.message);
   return refused;
 }
 

@@ -25,7 +25,9 @@ export const general = {
 export const signing = {
   signIn: 'Sign in', signOut: 'Sign out',
   lead: 'This node is private. Enter your access key, or paste ID:SECRET into either field.',
-  id: 'Key id', secret: 'Secret', remember: 'Stay signed in on this browser',
+  id: 'Key id', secret: 'Secret', remember: 'Stay signed in on this browser for a week',
+  expired: 'Your session has expired. Sign in again.',
+  notEnded: 'This browser has forgotten your session, but the node could not end it. It expires within a week.',
   incomplete: 'Enter both the key id and the secret.',
   hint: 'The key that you use for S3 works here too. If you have none, ask the node’s operator to run “gossip-cdn key create”.',
 };

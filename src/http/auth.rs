@@ -28,7 +28,7 @@ use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::request::authorization::credential;
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
-use gossip_cdn_service::auth::{Exposure, Principal, Resource};
+use gossip_cdn_service::auth::{Exposure, Principal, Resource, SessionId};
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
@@ -51,6 +51,11 @@ pub(crate) fn service_of(request: &HttpRequest) -> Result<&Data<Service>, Error>
 /// The sender of a request that has passed [`admit`].
 pub(crate) fn principal(request: &HttpRequest) -> Principal {
     request.extensions().get().cloned().unwrap_or_default()
+}
+
+/// The id of the key that a request names; empty if it names none.
+pub(crate) fn key_id(request: &HttpRequest) -> String {
+    credential(request.headers()).and_then(|text| Some(text.split_once(':')?.0.to_owned())).unwrap_or_default()
 }
 
 /// Authenticates a request. Stores its principal, and the key or blob that its path names, for the extractors.
@@ -237,7 +242,9 @@ pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> bool {
     let is_bearer =
         request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"bearer"));
     let is_root = |id| is_bearer && service.settings.root_key.as_ref().is_some_and(|key| key.id == id);
-    credential.split_once(':').is_some_and(|(id, _)| id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || is_root(id))
+    credential.split_once(':').is_some_and(|(id, _)| {
+        id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || SessionId::parse(id).is_some() || is_root(id)
+    })
 }
 
 #[cfg(test)]

@@ -173,6 +173,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(access_keys::list_access_keys);
     routes.add(access_keys::revoke);
     routes.add(access_keys::whoami);
+    routes.add(access_keys::begin_session);
+    routes.add(access_keys::end_session);
     routes.add(shares::share);
     routes.add(shares::unshare);
     routes.add(messages::list);

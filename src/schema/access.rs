@@ -11,7 +11,7 @@ pub struct AccessKeyRequest {
     #[serde(default)]
     pub name: String,
     /// The key's permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. RIGHTS is a comma-separated
-    /// list of read, write, create, delete, metrics and admin.
+    /// list of read, write, create, delete, destroy, lock, metrics and admin.
     pub may: Vec<String>,
     /// For how many seconds the key is valid. By default, it is valid until it is revoked.
     pub seconds: Option<u64>,
@@ -59,6 +59,17 @@ pub struct CallerResponse {
     pub id: Option<String>,
     /// The key's permissions.
     pub may: Vec<String>,
+}
+
+/// The key of a session. It is sent like any other key.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct SessionResponse {
+    /// The key's id.
+    pub id: String,
+    /// The key's secret.
+    pub secret: String,
+    /// When the session expires.
+    pub until: String,
 }
 
 /// A shared link.

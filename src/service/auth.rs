@@ -22,6 +22,7 @@
 //! |---|---|
 //! | `principal`, `credentials` | who sent a request, and how that is verified |
 //! | `keys`, `links`, `aliases` | issuing and revoking access keys and shared links |
+//! | `sessions` | the short-lived keys of the console |
 //! | `versions`, `publishing`, `locks` | the further rights to make an object public, or to lock it |
 //! | `throttle` | the limit on failed logins |
 //! | `denial` | the error messages |
@@ -34,6 +35,7 @@ mod links;
 mod locks;
 mod principal;
 mod publishing;
+mod sessions;
 mod throttle;
 mod versions;
 
@@ -48,6 +50,7 @@ pub use self::denial::Denial;
 pub use self::keys::KeyRequest;
 pub use self::principal::{Principal, Shared};
 pub use self::publishing::is_public;
+pub use self::sessions::{SessionId, SessionKey};
 pub use self::throttle::{FAILED_LOGINS, Throttle};
 use crate::barriers::Freshness;
 use crate::buckets::{Bucket, BucketConfig};
@@ -79,7 +82,7 @@ impl Service {
     /// Checks that the principal has the right on the resource. Returns who else may see the response.
     pub fn authorize(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
         let exposure = self.decide(principal, right, resource)?;
-        if !matches!(principal, Principal::Admin | Principal::Root | Principal::Everybody) {
+        if !matches!(principal, Principal::Admin | Principal::AdminSession | Principal::Root | Principal::Everybody) {
             self.settings.unconfirmed.check()?;
         }
         Ok(exposure)

@@ -104,7 +104,7 @@ impl Service {
     pub fn identify(&self, principal: &Principal, link: Option<Creator>, address: IpAddr) -> (Client, Option<String>) {
         let key = match (principal, link) {
             (Principal::Everybody, _) => return (Client::Everybody, None),
-            (Principal::Admin, _) | (Principal::Link(_), Some(Creator::AdminKey(_))) => ADMIN,
+            (Principal::Admin | Principal::AdminSession, _) | (Principal::Link(_), Some(Creator::AdminKey(_))) => ADMIN,
             (Principal::Root, _) | (Principal::Link(_), Some(Creator::RootKey(_))) => ROOT,
             (Principal::Issued(key), _) => key.id.0,
             (Principal::Link(_), Some(Creator::Issued(id))) => id.0,

@@ -18,6 +18,7 @@ mod quotas;
 mod rejoining;
 mod relays;
 mod root_key;
+mod sessions;
 pub(crate) mod shared_links;
 mod strangers;
 pub(crate) mod tls;

@@ -1,19 +1,33 @@
-//! The routes that issue, list and revoke access keys, and that tell a client which key it is using.
+//! The routes that issue, list and revoke access keys, begin and end sessions, and tell a client which key it uses.
 
-use actix_web::web::{Data, Path};
+use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
-use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerResponse};
+use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerResponse, SessionResponse};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::request::note;
+use gossip_cdn_server::guard::host_name;
+use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::Service;
-use gossip_cdn_service::auth::{KeyRequest, Principal};
+use gossip_cdn_service::auth::{KeyRequest, Principal, SessionKey};
+use serde::Deserialize;
 
-use crate::NO_STORE;
 use crate::auth::may::{AnyKey, MayAdmin};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
+use crate::{NO_STORE, auth};
+
+/// For how long a session lasts by default, in seconds.
+const DAY: u64 = 24 * 3600;
+
+/// The session to begin.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SessionQuery {
+    /// For how many seconds the session lasts: a day by default, and a week at most.
+    seconds: Option<u64>,
+}
 
 /// Issues an access key that is valid on every node of this node's owner.
 #[utoipa::path(tag = "access", request_body = AccessKeyRequest, responses(
@@ -57,12 +71,48 @@ pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Servi
     Ok(HttpResponse::NoContent().finish())
 }
 
+/// Begins a session: returns a short-lived key with the rights of the one that was sent.
+#[utoipa::path(tag = "access", params(SessionQuery), responses(
+    (status = 201, description = "The key of the session", body = SessionResponse),
+    (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
+#[post("/-/sessions")]
+pub(crate) async fn begin_session(
+    _key: AnyKey,
+    request: HttpRequest,
+    query: Query<SessionQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    auth::audit(&request, Action::Admin);
+    let host = host_name(request.head()).unwrap_or_default();
+    let SessionKey { id, secret, until } = service.begin_session(&auth::key_id(&request), &host, query.seconds.unwrap_or(DAY)).await?;
+    Ok(HttpResponse::Created().insert_header(NO_STORE).json(SessionResponse {
+        id,
+        secret: secret.reveal().to_owned(),
+        until: rfc3339(until),
+    }))
+}
+
+/// Ends the session with whose key this request was sent.
+#[utoipa::path(tag = "access", responses(
+    (status = 204, description = "The end is saved on this node and is replicating to the others"),
+    (status = 409, description = "The key is not that of a session", content_type = "application/problem+json")))]
+#[delete("/-/sessions")]
+pub(crate) async fn end_session(
+    AnyKey(principal): AnyKey,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    auth::audit(&request, Action::Admin);
+    service.end_session(&principal, &auth::key_id(&request)).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
 /// Describes the key with which this request was sent.
 #[utoipa::path(tag = "access", responses((status = 200, description = "The key's id and permissions", body = CallerResponse)))]
 #[get("/-/whoami")]
 pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) -> HttpResponse {
     let (kind, id) = match &principal {
-        Principal::Admin => ("admin", service.settings.admin_key.as_ref().map(|key| key.id.clone())),
+        Principal::Admin | Principal::AdminSession => ("admin", service.settings.admin_key.as_ref().map(|key| key.id.clone())),
         Principal::Root => ("root", service.settings.root_key.as_ref().map(|key| key.id.clone())),
         Principal::Issued(key) => ("issued", Some(key.id.to_string())),
         Principal::Everybody | Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_) => ("open", None),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `GCDN` and 16 hexadecimal digits | an issued key. Only the ledger decides, even if the root key has the same id |
 //! | `admin-` and a GUID | the admin key in the node's data folder |
+//! | `session/` and four more parts | a session, which stands in for one of the other keys |
 //! | any other | the root key in the node's configuration |
 //!
 //! The ledger is consulted for every request, so a revocation takes effect immediately. An open node has no keys. For
@@ -19,7 +20,7 @@ use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
 
-use super::{Denial, Principal, Throttle};
+use super::{Denial, Principal, SessionId, Throttle};
 use crate::{Error, Service};
 
 /// The key id that an open node accepts from S3 clients.
@@ -112,6 +113,14 @@ impl Service {
 
     /// Looks up a key by its id. The caller verifies that the client knows the secret.
     pub async fn find_key(&self, id: &str) -> Result<Result<KnownKey, Invalid>, Error> {
+        match SessionId::parse(id).filter(|_| self.settings.is_locked) {
+            Some(session) => Box::pin(self.find_session_key(session)).await,
+            None => self.find_lasting_key(id).await,
+        }
+    }
+
+    /// Looks up a key that is not that of a session.
+    pub(super) async fn find_lasting_key(&self, id: &str) -> Result<Result<KnownKey, Invalid>, Error> {
         let known = |secret: &Secret, principal| KnownKey { secret: secret.clone(), principal };
         let settings = &self.settings;
         if !settings.is_locked {

@@ -40,6 +40,8 @@ pub enum Denial {
     NeedsRootKey,
     /// Only the admin key may do this.
     NeedsAdminKey,
+    /// The client's key is that of a session, which cannot begin another.
+    Session,
     /// The client's secret came unencrypted from a public address.
     Plain,
     /// Too many wrong secrets for the root key have come from the client's address.
@@ -137,6 +139,7 @@ impl Denial {
                 "Only the admin key in the node's data folder can download the owner key or a backup. Run the command on the node's \
                  machine, as the user that runs the node.",
             ),
+            Self::Session => forbidden("right", "A session cannot begin another one. Sign in again with your access key."),
             Self::Throttled => (
                 ErrorKind::Throttled(60),
                 "too-many-failed-logins",

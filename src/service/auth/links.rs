@@ -134,7 +134,7 @@ impl Service {
     fn creator(&self, principal: &Principal) -> Result<Creator, Error> {
         self.require_locked()?;
         let creator = match principal {
-            Principal::Admin => self.settings.link_aliases.admin.map(Creator::AdminKey),
+            Principal::Admin | Principal::AdminSession => self.settings.link_aliases.admin.map(Creator::AdminKey),
             Principal::Root => self.settings.link_aliases.root.map(Creator::RootKey),
             Principal::Issued(key) => Some(Creator::Issued(key.id)),
             Principal::Anonymous | Principal::Everybody | Principal::Link(_) | Principal::Rejected(_) => None,

@@ -18,6 +18,8 @@ pub enum Principal {
     Everybody,
     /// The admin key in the node's data folder.
     Admin,
+    /// A session of the admin key. A session of any other key has the principal of that key.
+    AdminSession,
     /// The root key in the node's configuration.
     Root,
     /// A key from the ledger.
@@ -51,7 +53,7 @@ impl Principal {
     /// Checks that the client has a valid key of any scope, or needs none.
     pub fn require_key(&self) -> Result<(), Denial> {
         match self {
-            Self::Everybody | Self::Admin | Self::Root | Self::Issued(_) => Ok(()),
+            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => Ok(()),
             Self::Anonymous | Self::Link(_) | Self::Rejected(_) => Err(self.refusal(Right::Read)),
         }
     }
@@ -63,9 +65,9 @@ impl Principal {
                 Ok(Exposure::Unguarded)
             }
             (Self::Everybody, _) => Ok(Exposure::Public),
-            (Self::Root | Self::Issued(_), Resource::OwnerKey) => Err(Denial::NeedsAdminKey),
+            (Self::AdminSession | Self::Root | Self::Issued(_), Resource::OwnerKey) => Err(Denial::NeedsAdminKey),
             (Self::Issued(_), Resource::Membership) => Err(Denial::NeedsRootKey),
-            (Self::Admin | Self::Root, _) => Ok(Exposure::Private),
+            (Self::Admin | Self::AdminSession | Self::Root, _) => Ok(Exposure::Private),
             (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
             (Self::Link(shared), _) if right == Right::Read && shared.opens(resource) => Ok(Exposure::Shared),
             _ => Err(self.refusal(right)),
@@ -77,7 +79,7 @@ impl Principal {
         match self {
             Self::Rejected(denial) => *denial,
             Self::Anonymous | Self::Link(_) => Denial::NoKey,
-            Self::Everybody | Self::Admin | Self::Root | Self::Issued(_) => Denial::Lacks(right),
+            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => Denial::Lacks(right),
         }
     }
 }

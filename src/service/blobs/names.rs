@@ -151,7 +151,7 @@ impl Blobs {
 fn credentials_of(author: &Principal) -> String {
     match author {
         Principal::Issued(key) => key.id.to_string(),
-        Principal::Admin => "admin".to_owned(),
+        Principal::Admin | Principal::AdminSession => "admin".to_owned(),
         Principal::Root => "root".to_owned(),
         Principal::Anonymous | Principal::Everybody | Principal::Link(_) | Principal::Rejected(_) => "everybody".to_owned(),
     }

@@ -51,6 +51,8 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /-/assets/{name}", "/-/assets/page.css", Anybody),
     ("GET /-/admin-key", "", Anybody),
     ("GET /-/whoami", "", AnyKey),
+    ("POST /-/sessions", "", AnyKey),
+    ("DELETE /-/sessions", "", AnyKey),
     ("GET /status", "", AdminsAnd("read")),
     ("GET /members", "", AdminsAnd("read")),
     ("GET /network", "", AdminsAnd("read")),

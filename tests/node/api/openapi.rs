@@ -9,6 +9,7 @@ use gossip_cdn_cluster::{Answer, Node, send};
 const ROUTES: &[(&str, &str)] = &[
     ("delete", "/-/buckets/{bucket}"),
     ("delete", "/-/keys/{id}"),
+    ("delete", "/-/sessions"),
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
     ("delete", "/members/{id}"),
@@ -66,6 +67,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/-/purges"),
     ("post", "/-/recover"),
     ("post", "/-/salvage/{id}"),
+    ("post", "/-/sessions"),
     ("post", "/-/versions/{bucket}"),
     ("post", "/scrub"),
     ("post", "/shares"),

@@ -57,16 +57,21 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
         sign_in(&browser, id, secret);
         browser.says(".members", "this node");
         assert_eq!(browser.js("return [document.cookie, localStorage.length]", vec![]), json!(["", 0]));
+        let stored = browser.js("return Object.values(sessionStorage).join()", vec![]);
+        let stored = stored.as_str().unwrap();
+        assert!(!stored.contains("ferne") && node.ask(stored, "GET", "/status").status == 200, "{stored}");
         browser.press("Sign out");
         browser.says("h1", "Sign in");
+        eventually("the session has ended", || node.ask(stored, "GET", "/status").status == 401);
         assert_eq!(browser.js("return sessionStorage.length", vec![]), 0);
     }
     assert_eq!(requests(&browser, "it.name.includes('ferne')"), [""; 0]);
 
     let key = node.issue(&["read"]);
-    browser.press("Stay signed in on this browser");
+    browser.press("Stay signed in on this browser for a week");
     sign_in(&browser, &key, "");
     browser.says(".account", key_id(&key));
+    assert!(!browser.js("return JSON.stringify(localStorage)", vec![]).to_string().contains(key.split_once(':').unwrap().1));
     browser.new_tab();
     browser.go(&node.url("/"));
     browser.says("main", "No files yet");
