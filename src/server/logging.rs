@@ -3,19 +3,24 @@
 //! Log lines are queued and written by a dedicated thread, so that logging does not slow down requests. If the process
 //! is killed, the lines still in the queue are lost.
 
+mod fields;
+mod queue;
+
 use std::io::{self, BufWriter, IsTerminal};
 
 use clap::ValueEnum;
 use serde::Deserialize;
-use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::fmt::format::DefaultFields;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use self::fields::Shortening;
+use self::queue::Queue;
+
 /// The default filter of the log.
 pub const DEFAULT_FILTER: &str = "info,actix_server=warn";
-/// Most lines that wait to be written. Beyond that, whoever logs waits.
-const MAX_WAITING: usize = 1024;
 
 /// The format of the log's lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ValueEnum)]
@@ -39,11 +44,11 @@ pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, FilterError>
     // With this kind of filter, only a line's place in the code decides whether it is logged. So this is decided once.
     // The crate s3s logs every refusal as an error, and signatures at `debug`.
     let filter = filter.parse::<Targets>()?.with_target("s3s", tracing_subscriber::filter::LevelFilter::OFF);
-    let (writer, guard) = NonBlockingBuilder::default().lossy(false).buffered_lines_limit(MAX_WAITING).finish(BufWriter::new(io::stderr()));
+    let (writer, guard) = Queue::start(BufWriter::new(io::stderr()), format);
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let log = tracing_subscriber::registry().with(filter);
     match format {
-        LogFormat::Pretty => log.with(lines.with_ansi(io::stderr().is_terminal())).init(),
+        LogFormat::Pretty => log.with(lines.fmt_fields(Shortening(DefaultFields::new())).with_ansi(io::stderr().is_terminal())).init(),
         LogFormat::Json => log.with(lines.json().flatten_event(true).with_current_span(true).with_span_list(false)).init(),
     }
     Ok(guard)

@@ -21,8 +21,6 @@ use super::Details;
 pub const AUDIT: &str = "audit";
 /// Most refusals that the audit log shows in a second.
 const MAX_REFUSALS: u32 = 10;
-/// Longest host that is logged, in bytes: a domain name and a port.
-const MAX_HOST: usize = 260;
 /// The error codes of requests that a full pool has refused.
 const BUSY: [&str; 3] = ["busy", "too-many-uploads", "SlowDown"];
 
@@ -50,11 +48,7 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
     static REFUSALS: Mutex<RateLimit> = Mutex::new(RateLimit { since: None, logged: 0, suppressed: 0 });
     // This is the path as the router sees it: `/%73hares` is `/shares`.
     let path = if request.match_info().as_str().starts_with("/shares/") { "/shares/TOKEN" } else { request.path() };
-    let host = request
-        .uri()
-        .host()
-        .or_else(|| request.headers().get(header::HOST)?.to_str().ok())
-        .map(|host| host.get(..MAX_HOST).unwrap_or(host));
+    let host = request.uri().host().or_else(|| request.headers().get(header::HOST)?.to_str().ok());
     let (client, key, operation, error) =
         (details.sender.address, details.key.as_deref(), details.operation.as_deref(), details.error.as_deref());
     let rejected_key = details.rejected_key.as_deref();

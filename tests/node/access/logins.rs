@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use gossip_cdn_cluster::{Node, ROOT, Start, eventually, key_id, root_key_variables};
+use gossip_cdn_cluster::{Node, ROOT, Start, eventually, key_id, root_key_variables, send_raw};
 use serde_json::{Value, json};
 
 use super::pools::{begin, metric, send_on, status};
@@ -78,5 +78,28 @@ fn the_log_names_the_client_and_its_key_but_no_secret() {
         [key.as_str(), admin.as_str(), ROOT].map(|key| key.split_once(':').unwrap().1).into_iter().chain([token, "a-wrong-secret"])
     {
         assert!(!text.contains(secret), "{secret} is in {text}");
+    }
+}
+
+#[test]
+fn a_stranger_cannot_write_a_long_line_to_the_log() {
+    let long = "A".repeat(20_000);
+    for format in ["json", "pretty"] {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let flags = ["--closed", "--log", "info", "--log-format", format].map(str::to_owned).into();
+        let node = Node::start_with(Start { flags, log: Some(log.path().to_owned()), ..Start::default() });
+        for (method, path, host) in
+            [("GET", &*long, "localhost"), (&long, "", "localhost"), ("GET", "", &long), ("GET", "last", "localhost")]
+        {
+            send_raw(
+                node.server.authority(),
+                format!("{method} /app/{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").as_bytes(),
+            );
+        }
+        let text = || std::fs::read_to_string(log.path()).unwrap();
+        eventually("all requests are logged", || text().contains("/app/last"));
+        assert!(text().lines().all(|line| line.len() < 2000));
+        let cut = Vec::from_iter(text().lines().filter(|line| line.contains("AAA…")).map(str::to_owned));
+        assert!(cut.len() >= 3 && cut.iter().all(|line| line.contains("status")), "{cut:?}");
     }
 }
