@@ -124,9 +124,14 @@ fn accepts_stale(request: &HttpRequest) -> bool {
     request.method().is_safe() && parameters.any(|(name, value)| name == "stale" && is_set(value))
 }
 
-/// Records the request in the audit log.
+/// Records the request in the audit log, with its query. The only secret that a query of this API can have is left out.
 pub(crate) fn audit(request: &HttpRequest, action: Action) {
-    request::note(request, |details| details.action = Some(action));
+    let parameters = request.query_string().split('&').filter(|pair| pair.split('=').next() != Some(link::PARAMETER));
+    let change = Some(Vec::from_iter(parameters).join("&")).filter(|query| !query.is_empty());
+    request::note(request, |details| {
+        details.action = Some(action);
+        details.change = change;
+    });
 }
 
 /// Notes that the request is authorized. After several checks, the strictest exposure applies.

@@ -10,7 +10,7 @@ use gossip_cdn_schema::access::ShareResponse;
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::links::link_of;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::request::Action;
+use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::auth::{Denial, Exposure, Principal, Resource, Shared};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
@@ -60,6 +60,10 @@ pub(crate) async fn share(
     }
     let path = path_to(&service, &shared).await?;
     let token = service.create_link(&principal, &shared, query.seconds.unwrap_or(WEEK))?;
+    note(&request, |details| {
+        details.subject = Some(path.clone());
+        details.change = Some(format!("link {} until {}", token.id(), rfc3339(token.claims.until)));
+    });
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(ShareResponse {
         url: format!("{}{path}?{PARAMETER}={token}", origin_of(&request, &service.settings)),
         node: service.settings.https_url.as_ref().unwrap_or(&service.settings.address).clone(),
@@ -83,7 +87,9 @@ pub(crate) async fn unshare(
     audit(&request, Action::Admin);
     let incomplete =
         |_| Error::Invalid("bad-link", "This is not the token of a shared link. Check that you have copied all of it.".to_owned());
-    service.revoke_link(&principal, &token.parse::<SignedLink>().map_err(incomplete)?).await?;
+    let token = token.parse::<SignedLink>().map_err(incomplete)?;
+    note(&request, |details| details.change = Some(format!("link {}", token.id())));
+    service.revoke_link(&principal, &token).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -10,6 +10,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::Versioning;
 use gossip_cdn_protocol::model::object::lock::LockSettings;
+use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::buckets::documents::Document;
@@ -41,8 +42,17 @@ impl Call {
         dto::Owner { display_name: Some(id.clone()), id: Some(id) }
     }
 
-    /// Changes the settings of a bucket.
-    pub(super) async fn configure<T: Default>(&self, bucket: &str, change: impl Fn(&mut BucketConfig)) -> Answer<T> {
+    /// Records the request in the audit log, with the values that it asks for.
+    pub(super) fn audit(&self, change: String) {
+        note(&self.request, |details| {
+            details.action = Some(Action::Admin);
+            details.change = Some(change);
+        });
+    }
+
+    /// Changes the settings of a bucket. `summary` describes the change for the audit log.
+    pub(super) async fn configure<T: Default>(&self, bucket: &str, summary: String, change: impl Fn(&mut BucketConfig)) -> Answer<T> {
+        self.audit(summary);
         let change = |config: &mut BucketConfig| {
             change(config);
             Ok(())
@@ -52,8 +62,9 @@ impl Call {
     }
 
     /// Sets or removes one setting of a bucket.
-    pub(super) async fn store<T: Default>(&self, bucket: &str, document: Option<impl Document>) -> Answer<T> {
-        self.configure(bucket, |config| config.set_document(document.as_ref())).await
+    pub(super) async fn store<T: Default, D: Document>(&self, bucket: &str, document: Option<D>) -> Answer<T> {
+        let summary = format!("{}={}", D::NAME, serde_json::to_string(&document).map_err(Error::internal)?);
+        self.configure(bucket, summary, |config| config.set_document(document.as_ref())).await
     }
 }
 
@@ -76,6 +87,7 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
         (call.wants_public(&BucketConfig::default())? == Some(true), input.object_lock_enabled_for_bucket == Some(true));
     if is_public || has_locks {
         call.may(Right::Admin, Resource::Bucket(name))?;
+        call.audit(format!("public={is_public} lock={has_locks}"));
     }
     let change = |config: &mut BucketConfig| {
         acl::apply(config, is_public);

@@ -119,7 +119,7 @@ pub(super) async fn put_bucket_versioning(call: &Call, input: dto::PutBucketVers
     }
     let state = status.and_then(|status| Versioning::named(status.as_str()));
     let state = state.ok_or_else(|| api_error!(MalformedXML, "The status of versioning is Enabled or Suspended."))?;
-    call.configure(&input.bucket, |config| config.versioning = Some(state)).await
+    call.configure(&input.bucket, format!("versioning={}", state.name()), |config| config.versioning = Some(state)).await
 }
 
 pub(super) async fn get_object_lock_configuration(
@@ -195,5 +195,6 @@ pub(super) async fn put_object_legal_hold(call: &Call, input: dto::PutObjectLega
     let bucket = call.locking_bucket(&input.bucket).await?;
     let status = hold_entry(input.legal_hold.and_then(|hold| hold.status).as_ref().map_or("", dto::ObjectLockLegalHoldStatus::as_str))?;
     let version = version_id(&input.key, input.version_id.as_deref())?;
+    call.audit(format!("legal-hold={status}"));
     call.annotate(&bucket, &input.key, Action::Annotate { version, name: LEGAL_HOLD.to_owned(), value: Some(status) }).await
 }

@@ -85,8 +85,10 @@ pub struct Details {
     pub error: Option<String>,
     /// Why the audit log records the request.
     pub action: Option<Action>,
-    /// What an action has created, if the path does not name it.
+    /// What an action has created or shared, if the path does not name it.
     pub subject: Option<String>,
+    /// The values that an action asks for. They must contain no secret.
+    pub change: Option<String>,
 }
 
 /// Adds to the details of a request.

@@ -43,7 +43,10 @@ pub(crate) async fn issue(
 ) -> Result<HttpResponse, HttpError> {
     let AccessKeyRequest { name, may, seconds, bytes } = wish.0;
     let key = service.issue_key(KeyRequest { name, scope: KeyScope::parse(may)?, seconds, bytes }).await?;
-    note(&request, |details| details.subject = Some(key.id.to_string()));
+    note(&request, |details| {
+        details.subject = Some(key.id.to_string());
+        details.change = Some(permissions(&key).join(" "));
+    });
     let answer = AccessKeyResponse { secret: Some(key.secret.reveal().to_owned()), ..describe(&key, 0, Ok(())) };
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(answer))
 }

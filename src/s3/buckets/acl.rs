@@ -75,7 +75,7 @@ pub(crate) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -
 pub(crate) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
     let is_public = call.sets_public(&call.bucket(&input.bucket).await?.config, input.access_control_policy)?;
     let is_public = is_public.ok_or_else(unsupported)?;
-    call.configure(&input.bucket, |config| apply(config, is_public)).await
+    call.configure(&input.bucket, format!("public={is_public}"), |config| apply(config, is_public)).await
 }
 
 pub(crate) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
@@ -102,6 +102,7 @@ pub(crate) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -
         call.wish("x-amz-acl").ok_or_else(|| api_error!(InvalidRequest, "The request needs a canned ACL or a list of grants."))?;
         return Ok(S3Response::new(Default::default()));
     }
+    call.audit(format!("public={}", value.as_deref() == Some(PUBLIC_READ)));
     let action = Action::Annotate { version, name: ACL.to_owned(), value };
     call.annotate(&bucket, &input.key, action).await
 }

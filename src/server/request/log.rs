@@ -4,8 +4,8 @@
 //!    `/metrics` are called every few seconds, so they log at `debug`.
 //! 2. Administrative actions and refusals log a second line with the target [`AUDIT`]. Anybody can cause a refusal, so
 //!    at most [`MAX_REFUSALS`] of them are logged each second, and the next line says how many were left out.
-//! 3. No line contains a secret. Query strings, the tokens of shared links and all headers but `Host` are left out.
-//!    Text from the client is quoted and escaped.
+//! 3. No line contains a secret. The tokens of shared links and all headers but `Host` are left out, and so is the
+//!    query, except as the change of an administrative action. Text from the client is quoted and escaped.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
     } else if details.action == Some(Action::OwnerKey) && status < 400 {
         log!(AUDIT, Level::WARN, "the owner key or a backup was downloaded; whoever has the owner key controls the network");
     } else if details.action.is_some() {
-        log!(AUDIT, Level::INFO, subject, "administrative action");
+        log!(AUDIT, Level::INFO, subject, change = details.change.as_deref(), "administrative action");
     }
 }
 

@@ -9,8 +9,10 @@ use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::{Action, Edit};
-use gossip_cdn_protocol::model::object::lock::{Clearance, LockSettings};
+use gossip_cdn_protocol::model::object::lock::{Clearance, LockMode, LockSettings, RETENTION, Retention};
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, WallTime};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::request::{AUDIT, Sender};
 use gossip_cdn_store::{KeyQuery, ListedObject, RECORD_OVERHEAD, VersionPage};
 
 use super::{Bucket, Buckets, RequiredBucket};
@@ -133,8 +135,34 @@ impl Service {
         if matches!(action, Action::Destroy(_) | Action::Annotate { .. }) && bucket.config.document::<LockSettings>().is_some() {
             let bypasses_governance = bypasses_governance && self.allows(author, Right::Admin, Resource::Bucket(&bucket.name));
             clearance = Clearance { now: self.agreed_time().await?, bypasses_governance };
+            if bypasses_governance {
+                self.audit_bypass(author, &bucket.name, key, &action, clearance.now)?;
+            }
         }
         self.buckets.submit(author, Edit { bucket: bucket.name.clone(), key: key.to_owned(), action, clearance }, options).await
+    }
+
+    /// Writes to the audit log if the edit overrides a retention in governance mode. This comes before the edit, which
+    /// may take effect even if its request fails.
+    fn audit_bypass(&self, author: &Principal, bucket: &str, object: &str, action: &Action, now: WallTime) -> Result<(), Error> {
+        let (id, edit) = match action {
+            Action::Destroy(id) => (Some(*id), "remove the version"),
+            Action::Annotate { version, name, .. } if name == RETENTION => (*version, "change the retention"),
+            Action::Annotate { .. } | Action::Mark | Action::Revert(_) => return Ok(()),
+        };
+        let payload = match id {
+            Some(id) => self.buckets.version(bucket, object, id)?.and_then(|(_, version)| version.content.payload().cloned()),
+            None => self.buckets.object(bucket, object)?.map(|(_, payload)| payload),
+        };
+        if let Some(locked) = payload.and_then(|payload| payload.object)
+            && let Some(Retention { mode: LockMode::Governance, until }) = locked.retention()
+            && until > now
+        {
+            let (_, key) = self.identify(author, None, Sender::default().address);
+            let version = locked.version_id();
+            tracing::warn!(target: AUDIT, key, bucket, object, %version, until = rfc3339(until), "governance mode is bypassed to {edit}");
+        }
+        Ok(())
     }
 
     /// Gives the next keys under `prefix`, after the key `after`, the content that they had at the time `at`. It only

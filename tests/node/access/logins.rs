@@ -103,3 +103,30 @@ fn a_stranger_cannot_write_a_long_line_to_the_log() {
         assert!(cut.len() >= 3 && cut.iter().all(|line| line.contains("status")), "{cut:?}");
     }
 }
+
+#[test]
+fn the_audit_log_says_what_was_shared_changed_or_unlocked() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let (node, logged) = (logging_to(log.path(), &[]), |fields| assert_logged(log.path(), &fields));
+    let s3 = |method: &str, path: &str, headers: &[(&str, &str)]| {
+        let answer = node.ask_with(ROOT, method, path, headers, (method == "PUT").then_some(b""));
+        assert!(answer.status < 300, "{}", answer.text());
+        answer
+    };
+    s3("PUT", "/vault", &[("x-amz-bucket-object-lock-enabled", "true")]);
+    node.issue(&["read:vault/in/"]);
+    logged(json!({"target": "audit", "path": "/-/keys", "change": "read:vault/in/"}));
+    node.ask(ROOT, "POST", "/shares?bucket=vault&key=in/");
+    logged(json!({"target": "audit", "path": "/shares", "subject": "/vault/in/"}));
+    node.as_admin("PATCH", "/-/buckets/vault?public=true&prefix=www/");
+    logged(json!({"target": "audit", "path": "/-/buckets/vault", "change": "public=true&prefix=www/", "status": 200}));
+    node.as_admin("POST", "/scrub?share=secret-token");
+    s3("PUT", "/vault?acl", &[("x-amz-acl", "private")]);
+    logged(json!({"target": "audit", "operation": "PutBucketAcl", "change": "public=false"}));
+
+    let lock = [("x-amz-object-lock-mode", "GOVERNANCE"), ("x-amz-object-lock-retain-until-date", "2200-01-01T00:00:00Z")];
+    let version = s3("PUT", "/vault/a", &lock).header("x-amz-version-id").to_owned();
+    s3("DELETE", &format!("/vault/a?versionId={version}"), &[("x-amz-bypass-governance-retention", "true")]);
+    logged(json!({"target": "audit", "level": "WARN", "key": "root", "bucket": "vault", "object": "a", "version": version}));
+    assert!(!std::fs::read_to_string(log.path()).unwrap().contains("secret-token"));
+}
