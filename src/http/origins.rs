@@ -14,6 +14,7 @@ use gossip_cdn_server::exposition::Samples;
 use gossip_cdn_server::request::{self, Action, metrics};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::buckets::is_host_name;
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
@@ -58,7 +59,7 @@ fn admit(client: &HttpRequest) -> Result<(), Error> {
 
 /// Purges a URL, a prefix or a group from the HTTP caches of all your nodes.
 ///
-/// It needs the write right on all buckets, or on the host name as if it were a bucket.
+/// It needs the write right on all buckets, or on the host name as if it were a bucket, if that name has a dot.
 #[utoipa::path(tag = "cache", params(PurgeQuery),
     responses((status = 200, description = "The purge is in force here, and at the nodes that have confirmed it", body = PurgeResponse),
         (status = 404, description = "This node has no origin for that host name", content_type = "application/problem+json")))]
@@ -72,7 +73,7 @@ pub(crate) async fn purge(
     let (name, target) = query.target().map_err(|why| Error::Invalid("bad-query", why.to_owned()))?;
     auth::audit(&request, Action::Admin);
     request::note(&request, |details| details.subject = Some(name.clone()));
-    auth::check(&request, Right::Write, Resource::Bucket(&name))?;
+    auth::check(&request, Right::Write, if is_host_name(&name) { Resource::Bucket(&name) } else { Resource::Node })?;
     if worker.cache.origin(&name).is_none() {
         return Err(Error::NotFound("no-origin", format!("This node has no origin for {name}. Check the URL, and --origin.")).into());
     }

@@ -171,6 +171,9 @@ impl Buckets {
         if self.bucket(name)?.is_some() {
             return Ok(false);
         }
+        if is_host_name(name) && author.check(Right::Create, Resource::Node).is_err() {
+            author.check(Right::Admin, Resource::Bucket(name)).map_err(|_| Denial::HostNameBucket)?;
+        }
         self.blobs.quotas.charge(author, RECORD_OVERHEAD + name.len() as u64).await?;
         self.write_first_settings(name, change).await
     }
@@ -278,6 +281,12 @@ impl Buckets {
         let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings, Principal::Admin);
         self.blobs.publish(Some(blob), vec![arrived], options).await.map(drop)
     }
+}
+
+/// Whether a name in a permission may stand for the host of an origin, whose cache the key is meant to purge. Such a
+/// permission does not allow creating a bucket. Only the name counts, because other nodes may have other origins.
+pub fn is_host_name(name: &str) -> bool {
+    name.contains('.')
 }
 
 /// When the first object of a bucket was written; `None` if it is empty.

@@ -22,6 +22,8 @@ pub enum Denial {
     Exists,
     /// The client's key may remove the bucket, but not its settings.
     HasSettings,
+    /// The client's key has a right on a host name, which does not allow creating a bucket of that name.
+    HostNameBucket,
     /// The objects are public, but their list is not.
     NotListable,
     /// The public access block of the bucket forbids the change.
@@ -120,6 +122,11 @@ impl Denial {
                 "right",
                 "This bucket has settings, such as a quota, public access or eventual consistency, so removing it needs the admin \
                  right. Ask for a key that has it.",
+            ),
+            Self::HostNameBucket => forbidden(
+                "right",
+                "This key cannot create a bucket with a dot in its name, because such a permission may be meant for purges. Create \
+                 the bucket with `gossip-cdn bucket make` and a key that has the admin right.",
             ),
             Self::PublicAccessBlocked => {
                 forbidden("public-access-blocked", "The public access block of this bucket forbids that. Remove the block first.")

@@ -127,3 +127,19 @@ fn a_key_gains_nothing_by_a_blind_write_or_a_loose_prefix() {
     assert!(node.as_admin("PATCH", "/-/buckets/app?public=true&prefix=images").problem(400).contains("slash"));
     node.get("/app/images-private/a").problem(401);
 }
+
+#[test]
+fn a_key_for_purges_cannot_make_a_bucket_of_that_name_at_any_node() {
+    let node = Node::locked();
+    let key = node.issue(&["write:www.example.org"]);
+    for path in ["/-/buckets/www.example.org", "/www.example.org/a", "/www.example.org?x-id=CreateBucket"] {
+        let refusal = node.ask_with(&key, "PUT", path, &[], Some(b""));
+        assert!(refusal.status == 403 && refusal.text().contains("bucket make"), "{path}: {}", refusal.text());
+    }
+    node.read("/-/buckets/www.example.org").problem(404);
+    for (may, path) in
+        [("write", "/a.example.org/a"), ("admin:b.example.org", "/b.example.org/a"), ("write:b.example.org", "/b.example.org/b")]
+    {
+        assert_eq!(node.ask(&node.issue(&[may]), "PUT", path).status, 201, "{may}");
+    }
+}

@@ -101,7 +101,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
         "/-/buckets/app/restore?prefix=in/&at=2020-01-01T00:00:00Z",
         AdminsAnd("admin:app read,write,delete:app/in/"),
     ),
-    ("POST /-/purges", "/-/purges?url=http://app/", AdminsAnd("write write:app admin:app")),
+    ("POST /-/purges", "/-/purges?url=http://app/", AdminsAnd("write")),
     ("GET /-/versions/{bucket}", "/-/versions/app", AdminsAnd("read read:app admin:app")),
     ("POST /-/versions/{bucket}", "/-/versions/app?key=in/a&version=null", AdminsAnd("admin:app read,write,delete:app/in/")),
     ("DELETE /-/buckets/{bucket}", "/-/buckets/other", AdminsAnd("delete admin:other")),
