@@ -66,8 +66,8 @@ impl Hosts {
         Err(misdirected(&valid_name(request)?, "does not accept requests for the host name"))
     }
 
-    /// Refuses a request for a name that a site could get. Unlike [`Self::check`], this allows `BUCKET.name`, and a name
-    /// without a dot, such as that of a container.
+    /// Refuses a request for a name that a site could get. Unlike [`Self::check`], this allows `BUCKET.name`, and a
+    /// name without a dot, such as that of a container.
     pub fn check_reserved(&self, request: &RequestHead) -> Result<(), Problem> {
         let host = host(request)?;
         if self.allow(host) || self.subdomain(host).is_some() {

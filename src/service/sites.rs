@@ -250,7 +250,7 @@ impl Service {
     }
 }
 
-/// Whether a name, which may start with `*.`, stands for an address, for `localhost`, or for one of the node's own names.
+/// Whether a name, which may start with `*.`, stands for an address, `localhost`, or one of the node's own names.
 pub fn captures_api(name: &str, own_names: &[String]) -> bool {
     // Browsers take any name that ends in a number for an address.
     let is_address = name.rsplit('.').next().is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));

@@ -99,8 +99,8 @@ pub(crate) fn is_inline(media_type: &str) -> bool {
     }
 }
 
-/// Whether a payload reaches the client as plain text, or with a type in [`INLINE`]. Unlike [`is_inline`], this trusts no
-/// other type of text.
+/// Whether a payload reaches the client as plain text, or with a type in [`INLINE`]. Unlike [`is_inline`], this trusts
+/// no other type of text.
 pub(crate) fn is_passive(media_type: &str, in_browser: bool) -> bool {
     let essence = essence(media_type);
     let is_plain_text = essence == "text/plain" || in_browser && readable(media_type).is_some();

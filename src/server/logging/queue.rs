@@ -2,8 +2,8 @@
 //!
 //! 1. Nobody waits for the reader of the log. If the queue is full, a line is dropped, and a warning later says how
 //!    many were.
-//! 2. Ordinary lines may fill only half of the queue. So a flood of requests cannot displace a warning, or a line of the
-//!    audit log.
+//! 2. Ordinary lines may fill only half of the queue. So a flood of requests cannot displace a warning, or a line of
+//!    the audit log.
 
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Who may make an object public.
 //!
 //! 1. A public ACL needs the admin right, unless the object is public anyway, or the bucket allows public uploads.
-//! 2. Whoever makes existing bytes public can read them afterwards. So that needs the read right too, whether it is done
-//!    with an ACL, a copy, a restore, or by removing the version that hides an earlier one.
+//! 2. Whoever makes existing bytes public can read them afterwards. So that needs the read right too, whether it is
+//!    done with an ACL, a copy, a restore, or by removing the version that hides an earlier one.
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;

@@ -1,7 +1,8 @@
 //! The further rights that a write needs if it changes who may read or remove a version.
 //!
 //! An API checks the right to upload, replace or delete. It then passes the ACL and the locks of a new version to
-//! [`Service::authorize_new_version`]. Every edit of an existing version passes [`Service::edit`], which checks it here.
+//! [`Service::authorize_new_version`]. Every edit of an existing version passes [`Service::edit`], which checks it
+//! here.
 
 use std::collections::BTreeMap;
 
