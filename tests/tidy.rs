@@ -40,6 +40,9 @@ const RETIRED: &[(&str, &str)] = &[
     ("src/service/", "way reach pass allowance"),
 ];
 
+/// The programs that the first tier of tests may run: curl, and those that every Unix has.
+const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "uname"];
+
 const MAX_FILES: usize = 24;
 const MAX_LINES: usize = 700;
 
@@ -166,6 +169,18 @@ fn files_are_short(files: &Files) -> Vec<String> {
     long.map(|(path, lines)| format!("{path} has {lines} lines without its tests, and the limit is {MAX_LINES}")).collect()
 }
 
+/// The first tier needs no root and installs no server. Tests that need more are in `tests/node/outside`.
+fn first_tier_runs_only_basic_programs(files: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, code) in product(files, "tests/node/").filter(|(path, _)| !path.starts_with("tests/node/outside/")) {
+        let programs = code.split("Command::new(\"").skip(1).filter_map(|rest| rest.split('"').next());
+        for program in programs.filter(|program| !BASIC_PROGRAMS.contains(program)) {
+            violations.push(format!("{path}: a test that runs {program} belongs in tests/node/outside"));
+        }
+    }
+    violations
+}
+
 /// The Rust files below a folder, without unit tests. Comments are removed, but their lines remain.
 fn product<'a>(files: &'a Files, folder: &'a str) -> impl Iterator<Item = (&'a str, String)> {
     let mut test_modules = vec!["src/protocol/tests/".to_owned()];
@@ -258,6 +273,7 @@ fn the_repository_follows_every_rule() {
         no_retired_words,
         folders_are_small,
         files_are_short,
+        first_tier_runs_only_basic_programs,
     ];
     let violations: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
@@ -352,6 +368,13 @@ mod tests {
     fn a_folder_with_too_many_files_is_found() {
         let folder = |files: usize| (0..files).map(|n| (format!("tests/node/{n}.rs"), String::new())).collect();
         assert_eq!([MAX_FILES, MAX_FILES + 1].map(|files| folders_are_small(&folder(files)).len()), [0, 1]);
+    }
+
+    #[test]
+    fn another_program_in_the_first_tier_is_found() {
+        let code = r#"Command::new("curl"); Command::new("strace"); Command::new(node_binary());"#;
+        let check = |path| count(first_tier_runs_only_basic_programs, &[(path, code)]);
+        assert_eq!(["tests/node/api/curl.rs", "tests/node/outside/programs.rs"].map(check), [1, 0]);
     }
 
     #[test]

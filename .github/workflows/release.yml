@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  dependencies:
+    uses: ./.github/workflows/dependencies.yml
+
   package:
     strategy:
       matrix:
@@ -31,7 +34,7 @@ jobs:
           if-no-files-found: error
 
   release:
-    needs: package
+    needs: [dependencies, package]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -1,12 +1,11 @@
 //! Tests authentication and authorization: closed networks, access keys, owners and TLS.
 
-mod acme;
 mod admin_key;
 mod bucket_rights;
 pub(crate) mod closed;
 mod joining;
 pub(crate) mod keys;
-mod locking;
+pub(crate) mod locking;
 mod logins;
 mod matrix;
 mod owners;

@@ -12,6 +12,8 @@ mod api;
 mod cache;
 mod commands;
 mod monitoring;
+#[cfg(feature = "outside-tests")]
+mod outside;
 mod replication;
 mod sites;
 mod storage;

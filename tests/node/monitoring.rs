@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use gossip_cdn_cluster::{Network, Node, eventually, key_id, noise, send};
 use gossip_cdn_protocol::wire::VERSION;
 
 use crate::access::closed::run;
-use crate::access::tls::certify;
+use crate::access::tls::{certify, certify_for};
 
 const SITE: (&str, &str) = ("host", "www.example.org");
 /// This header sends a request to the S3 API.
@@ -27,7 +27,7 @@ fn requests(node: &Node, api: &str, operation: &str, status: u16) -> u64 {
 }
 
 /// A node with a certificate and a site, which has answered some requests. So it has every metric.
-fn node_in_use(folder: &std::path::Path) -> Node {
+pub(crate) fn node_in_use(folder: &std::path::Path) -> Node {
     let [certificate, key] = ["certificate.pem", "key.pem"].map(|name| folder.join(name));
     certify(&certificate, &key);
     let (certificate, key) = (certificate.to_str().unwrap(), key.to_str().unwrap());
@@ -127,25 +127,9 @@ fn the_expiry_is_that_of_the_certificate_in_use() {
         (value(&node, "certificate_expiry_timestamp_seconds") - now).div_ceil(3600)
     };
     assert_eq!(hours_left(), 48);
-    let renew = ["x509", "-in", "certificate.pem", "-key", "key.pem", "-days", "5", "-out", "certificate.pem"];
-    assert!(Command::new("openssl").args(renew).current_dir(folder.path()).status().unwrap().success());
+    certify_for(Duration::from_hours(120), &folder.path().join("certificate.pem"), &folder.path().join("key.pem"));
     assert_eq!(hours_left(), 120);
     assert!(!Node::alone().get("/metrics").text().contains("certificate_expiry"));
-}
-
-#[test]
-fn promtool_accepts_the_metrics_and_each_has_a_help_text_of_its_own() {
-    let folder = tempfile::tempdir().unwrap();
-    let text = node_in_use(folder.path()).get("/metrics").text();
-    let mut command = Command::new("promtool");
-    let mut promtool = command.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    promtool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-    let output = promtool.wait_with_output().unwrap();
-    assert!(output.status.success() && output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
-    let mut seen = BTreeSet::new();
-    for (name, help) in text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')) {
-        assert!(seen.insert(help), "{name} has the help text of another metric");
-    }
 }
 
 #[test]

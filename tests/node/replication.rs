@@ -17,4 +17,4 @@ mod recovery;
 mod second_copy;
 mod shutdown;
 mod strong;
-mod transfers;
+pub(crate) mod transfers;

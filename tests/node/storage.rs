@@ -1,9 +1,6 @@
-//! Tests durability, data corruption, full disks, backups, and storage in an external object store.
+//! Tests durability, data corruption and backups.
 
-mod backup;
-mod damage;
-pub(crate) mod disk_faults;
-mod durability;
-#[cfg(feature = "object-store")]
-mod remote_tier;
+pub(crate) mod backup;
+pub(crate) mod damage;
+pub(crate) mod durability;
 mod restore;

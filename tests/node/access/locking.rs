@@ -4,11 +4,9 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use gossip_cdn_cluster::{
-    Node, ROOT, Server, Start, bootstrap_command, eventually, isolate, node_binary, node_command, refusal, root_key_variables, send,
-};
+use gossip_cdn_cluster::{Node, ROOT, Server, Start, bootstrap_command, eventually, node_command, refusal, root_key_variables, send};
 
-const AWS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "admin"), ("AWS_SECRET_ACCESS_KEY", "password123")];
+pub(crate) const AWS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "admin"), ("AWS_SECRET_ACCESS_KEY", "password123")];
 const AWS_KEY: &str = "admin:password123";
 
 /// Starts a node that listens on all interfaces, and logs to `log`.
@@ -98,16 +96,4 @@ fn a_root_key_is_refused_with_a_bootstrap_node_and_a_public_invitation_causes_a_
     let flags = ["--bootstrap", &bootstrap.url, "--join", invitation.to_str().unwrap()];
     let _joined = Server::start(with_root_key(ROOT, &data, &flags).stderr(File::create(&log).unwrap()));
     logs(&log, "anybody can add a node");
-}
-
-#[test]
-fn a_locked_node_starts_without_a_network_but_cannot_invite_until_it_has_an_address() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut command = Command::new("unshare");
-    isolate(&mut command).args(["--net", "sh", "-ec", r#"ip link set lo up; exec "$@""#, "sh"]).arg(node_binary());
-    let server = Server::start(command.args(["node", "--log", "warn", "--listen", "0.0.0.0:7701", "--data"]).arg(folder.path()).envs(AWS));
-    let mut command = Command::new("nsenter");
-    isolate(&mut command).args(["--net", "--target", &server.pid().to_string()]).arg(node_binary());
-    let output = command.arg("invite").output().unwrap();
-    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--advertise"), "{output:?}");
 }

@@ -1,9 +1,7 @@
 //! Tests what nodes and `doctor` say when a node is in the wrong network or at the wrong address, and that the advice
 //! works.
 
-use std::process::Command;
-
-use gossip_cdn_cluster::{Node, Server, Start, alive, eventually, isolate, node_binary, refusal};
+use gossip_cdn_cluster::{Node, Start, alive, eventually};
 
 use super::closed;
 use super::locking::logs;
@@ -130,49 +128,4 @@ fn a_node_whose_invitation_is_used_up_or_leads_nowhere_is_told_to_get_a_new_one(
     let late = Node::start(&["--join", &invitation]);
     let report = diagnosis(&late, "has not joined");
     assert!(report.contains(&entrance) && report.contains("--join and the new invitation"), "{report}");
-}
-
-/// The binary with these arguments, in the network namespace of a server.
-fn beside(server: &Server, arguments: &[&str]) -> Command {
-    let mut command = Command::new("nsenter");
-    isolate(&mut command).args(["--net", "--target", &server.pid().to_string()]).arg(node_binary()).args(arguments);
-    command
-}
-
-/// A node on a machine of its own, after that shell command has set up the network.
-fn on_new_machine(setup: &str, flags: &[&str]) -> Server {
-    let mut command = Command::new("unshare");
-    isolate(&mut command).args(["--net", "sh", "-ec", &format!(r#"ip link set lo up; {setup}; exec "$@""#), "sh"]);
-    Server::start(command.arg(node_binary()).args(["node", "--log", "warn"]).args(flags))
-}
-
-#[test]
-fn a_node_that_joins_another_machine_is_reachable_without_listen_and_refuses_loopback() {
-    let folder = tempfile::tempdir().unwrap();
-    let [first, second, third] = ["first", "second", "third"].map(|name| folder.path().join(name).display().to_string());
-    let link = |name: &str, host: u8| format!("ip address add 10.8.0.{host}/24 dev {name}; ip link set {name} up");
-    let setup = format!("ip link add near type veth peer name far; {}", link("near", 1));
-    let founder = on_new_machine(&setup, &["--closed", "--listen", "10.8.0.1:7701", "--data", &first]);
-    let ask =
-        |command: &str| String::from_utf8(beside(&founder, &[command, "--node", "http://10.8.0.1:7701"]).output().unwrap().stdout).unwrap();
-    let printed = ask("invite");
-    let invitation = closed::invitation_in(&printed);
-
-    // This node only keeps the second machine's namespace alive.
-    let setup = format!("nsenter --net --target {} ip link set far netns $$; {}", founder.pid(), link("far", 2));
-    let machine = on_new_machine(&setup, &["--no-bootstrap", "--listen", "127.0.0.1:0", "--data", &third]);
-    let node = |flags: &[&str]| beside(&machine, &[&["node", "--log", "warn", "--data", &second], flags].concat());
-    for join in [&["--join", invitation][..], &[]] {
-        for loopback in [["--listen", "127.0.0.1:7701"], ["--advertise", "http://localhost:7701"]] {
-            let error = refusal(node(&[join, &loopback].concat()).env("GOSSIP_CDN_LOG", "error"));
-            assert!(error.contains(loopback[0]) && error.contains("http://10.8.0.1:7701"), "{error}");
-        }
-        let mut joined = Server::start(&mut node(join));
-        let has_state = |state: &str| ask("members").lines().any(|line| line.contains("http://10.8.0.2:7701") && line.contains(state));
-        eventually("the founder knows its address", || has_state("alive"));
-        let doctor = beside(&founder, &["doctor", "--node", "http://10.8.0.2:7701"]).output().unwrap();
-        assert!(String::from_utf8_lossy(&doctor.stdout).contains("http://10.8.0.2:7701 is reachable"), "{doctor:?}");
-        joined.terminate();
-        eventually("it has left", || has_state("left"));
-    }
 }

@@ -2,20 +2,23 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use gossip_cdn_cluster::{Node, eventually};
 
-/// Writes a certificate for `localhost` and its key into these files.
+/// Writes a certificate for `localhost` that is valid for two days, and its key, into these files.
 pub fn certify(certificate: &Path, key: &Path) {
-    let made = Command::new("openssl")
-        .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=localhost"])
-        .args(["-addext", "subjectAltName=DNS:localhost", "-addext", "basicConstraints=critical,CA:FALSE", "-keyout"])
-        .arg(key)
-        .arg("-out")
-        .arg(certificate)
-        .output()
-        .unwrap();
-    assert!(made.status.success(), "{made:?}");
+    certify_for(Duration::from_hours(48), certificate, key);
+}
+
+/// The same for a certificate with another lifetime.
+pub fn certify_for(lifetime: Duration, certificate: &Path, key: &Path) {
+    let pair = rcgen::KeyPair::generate().unwrap();
+    let mut parameters = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    parameters.not_before = SystemTime::now().into();
+    parameters.not_after = (SystemTime::now() + lifetime).into();
+    std::fs::write(key, pair.serialize_pem()).unwrap();
+    std::fs::write(certificate, parameters.self_signed(&pair).unwrap().pem()).unwrap();
 }
 
 /// What curl prints if it trusts only that certificate; `None` if it fails.

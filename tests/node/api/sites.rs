@@ -1,8 +1,6 @@
 //! Tests serving a bucket as a static website.
 
-use std::process::Command;
-
-use gossip_cdn_cluster::{Node, noise, send};
+use gossip_cdn_cluster::{Node, send};
 
 const SITE: (&str, &str) = ("host", "WWW.example.org:8080");
 
@@ -49,41 +47,6 @@ fn the_name_of_a_bucket_leads_to_that_bucket_and_to_nothing_else() {
     node.post_with("/blobs", &[("origin", "http://www.example.org:8080")], b"").problem(403);
     assert_eq!(get("//example.com").header("location"), "./example.com/");
     assert_eq!(get("/-/assets/page.css").status, 200);
-}
-
-#[test]
-fn unzip_gets_the_files_of_a_folder_and_no_others() {
-    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
-    let files = [("..%5Cup", ".._up", vec![1]), ("deep/large", "deep/large", noise(3 << 20, 1)), ("%C3%A9", "é", vec![])];
-    for (key, _, bytes) in &files {
-        node.put(&format!("/site/docs/{key}"), bytes);
-    }
-    node.put("/site/docs-old/a", b"x");
-    // More archives than may run at once: each gives its place back.
-    (0..20).for_each(|_| assert_eq!(node.get("/site/docs-old/?zip").status, 200));
-    assert_eq!(node.head("/site/docs/?zip").header("content-disposition"), "attachment; filename=\"docs.zip\"");
-    std::fs::write(folder.path().join("a.zip"), node.get("/site/docs/?zip").body).unwrap();
-    assert!(
-        Command::new("unzip").args(["-q", "a.zip", "-d", "out"]).env("LC_ALL", "C.UTF-8").current_dir(&folder).status().unwrap().success()
-    );
-    assert_eq!(folder.path().join("out").read_dir().unwrap().count(), files.len());
-    for (_, name, bytes) in files {
-        assert!(std::fs::read(folder.path().join("out").join(name)).unwrap() == bytes, "{name}");
-    }
-}
-
-#[test]
-fn unzip_gets_every_file_although_keys_clash_as_paths() {
-    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
-    let files = [("/a", "_/a"), ("a:b", "a_b"), ("a_b", "a_b~1"), ("docs", "docs~3"), ("docs/a", "docs/a"), ("docs~2", "docs~2")];
-    for (key, _) in files {
-        assert_eq!(node.put(&format!("/site/{key}"), key.as_bytes()).status, 201);
-    }
-    std::fs::write(folder.path().join("a.zip"), node.get("/site/?zip").body).unwrap();
-    assert!(Command::new("unzip").args(["-qn", "a.zip"]).current_dir(&folder).status().unwrap().success());
-    for (key, name) in files {
-        assert_eq!(std::fs::read_to_string(folder.path().join(name)).unwrap(), key);
-    }
 }
 
 #[test]

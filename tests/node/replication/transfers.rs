@@ -11,15 +11,13 @@ use gossip_cdn_cluster::{Node, alive, eventually, noise};
 use gossip_cdn_protocol::placement::parts::PART;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH;
 
-use crate::storage::disk_faults::on_small_disk;
-
 /// There are enough parts for every holder to send some before and after one dies.
-const SIZE: u64 = 12 * PART + 12_345;
+pub(crate) const SIZE: u64 = 12 * PART + 12_345;
 /// Bytes a second that a narrow road lets pass.
-const NARROW: u64 = 6 << 20;
+pub(crate) const NARROW: u64 = 6 << 20;
 
 /// The road to a node. It can be narrow, and it counts the bytes of the node's answers.
-struct Road {
+pub(crate) struct Road {
     url: String,
     node: Arc<OnceLock<String>>,
     rate: Arc<AtomicU64>,
@@ -28,7 +26,7 @@ struct Road {
 
 impl Road {
     /// A wide road that does not lead to a node yet.
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let road = Self { url, node: Arc::default(), rate: Arc::new(u64::MAX.into()), passed: Arc::default() };
@@ -46,13 +44,13 @@ impl Road {
     }
 
     /// Starts a node at the end of this road. Other nodes reach it only by the road.
-    fn node(&self) -> Node {
+    pub(crate) fn node(&self) -> Node {
         let node = Node::start(&["--no-bootstrap", "--advertise", &self.url]);
         self.node.set(node.server.authority().to_owned()).unwrap();
         node
     }
 
-    fn narrow(&self, rate: u64) {
+    pub(crate) fn narrow(&self, rate: u64) {
         self.rate.store(rate, Ordering::Relaxed);
     }
 
@@ -76,11 +74,11 @@ fn carry((mut from, mut to): (TcpStream, TcpStream), rate: &AtomicU64, passed: &
     drop(from.shutdown(Shutdown::Both));
 }
 
-fn bytes() -> Vec<u8> {
+pub(crate) fn bytes() -> Vec<u8> {
     noise(usize::try_from(SIZE).unwrap(), 7)
 }
 
-fn counted(node: &Node, name: &str) -> u64 {
+pub(crate) fn counted(node: &Node, name: &str) -> u64 {
     node.status()["transfers"][format!("payload_{name}")].as_u64().unwrap()
 }
 
@@ -89,7 +87,7 @@ fn fetches(node: &Node) -> u64 {
     node.status()["counters"]["fetches"].as_u64().unwrap()
 }
 
-fn holds(node: &Node) -> bool {
+pub(crate) fn holds(node: &Node) -> bool {
     node.status()["payloads"] == 1
 }
 
@@ -150,23 +148,6 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
     assert_eq!(resumed + counted(&node, "bytes_kept"), SIZE);
     assert!(received <= most(SIZE - resumed), "{received} bytes for {}", SIZE - resumed);
     assert_eq!(std::fs::read_dir(node.data.join("partial")).unwrap().count(), 0);
-}
-
-#[test]
-fn a_transfer_resumes_though_its_first_half_has_taken_the_room_for_a_whole() {
-    let (road, folder, bytes) = (Road::new(), tempfile::tempdir().unwrap(), bytes());
-    let (mut first, second) = (road.node(), Node::alone());
-    let path = first.upload("large.bin", &bytes);
-    second.upload("large.bin", &bytes);
-    road.narrow(2 * NARROW);
-    let node = on_small_disk(&folder, "118m", &["--no-bootstrap", "--reserve", "16MiB"]);
-    node.introduce(&first);
-    eventually("more than half of it is here", || counted(&node, "bytes_kept") > SIZE / 2 + PART);
-    first.server.kill();
-    assert!(!holds(&node), "in the middle of it");
-    node.introduce(&second);
-    eventually("it is here", || holds(&node));
-    assert!(node.get(&path).body == bytes);
 }
 
 #[test]

@@ -11,11 +11,11 @@ use tempfile::TempDir;
 
 use crate::commands::cli::{Ended, at, run, run_with};
 
-pub(super) fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> Ended {
+pub(crate) fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> Ended {
     run(at(node), &[&["backup", dir.to_str().unwrap()], flags].concat())
 }
 
-pub(super) fn restore(backup: &Path, data: &Path) -> Ended {
+pub(crate) fn restore(backup: &Path, data: &Path) -> Ended {
     run("", &["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()])
 }
 

@@ -36,7 +36,7 @@ fn damage(node: &Node, name: &str) -> u64 {
     node.status()["damage"][name].as_u64().unwrap()
 }
 
-pub(super) fn metric(node: &Node, name: &str) -> u64 {
+pub(crate) fn metric(node: &Node, name: &str) -> u64 {
     let text = node.get("/metrics").text();
     let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_else(|| panic!("no metric {name}"));
     line.trim().parse().unwrap()

@@ -1,17 +1,16 @@
 //! Tests that acknowledged writes survive when the node is killed.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ureq::http;
 
-use gossip_cdn_cluster::{Network, Node, PATIENCE, eventually, node_binary, noise};
+use gossip_cdn_cluster::{Network, Node, PATIENCE, eventually, noise};
 
 /// Uploads without panicking if the node dies. Returns the link's path if the upload was acknowledged.
-fn try_upload(url: &str, body: &[u8]) -> Option<String> {
+pub(crate) fn try_upload(url: &str, body: &[u8]) -> Option<String> {
     let agent: ureq::Agent = ureq::Agent::config_builder().timeout_global(Some(PATIENCE)).build().into();
     let request = http::Request::builder().method("PUT").uri(format!("{url}/x.bin")).body(body).unwrap();
     let mut response = agent.run(request).ok()?;
@@ -114,42 +113,6 @@ fn a_node_killed_in_the_middle_of_messages_has_every_acknowledged_one_once() {
         before = here;
     }
     assert!(acknowledged.len() >= 1200);
-}
-
-#[test]
-fn every_reply_to_a_lone_upload_comes_after_an_fsync() {
-    let folder = tempfile::TempDir::new().unwrap();
-    let (trace, data) = (folder.path().join("trace"), folder.path().join("data"));
-    let mut command = Command::new("strace");
-    // With -D the node is the child process, so it ends with the test, and the tracer ends with it.
-    let calls = "trace=openat,pwrite64,fsync,fdatasync,write,writev,sendto,sendmsg";
-    command.args(["-D", "-f", "-e", calls, "-s", "16", "-o"]).arg(&trace);
-    command.arg(node_binary()).args(["node", "--listen", "127.0.0.1:0", "--no-bootstrap", "--log", "off", "--data"]).arg(&data);
-    let server = gossip_cdn_cluster::Server::start(command.stderr(Stdio::null()));
-    let sizes = [100, 10_000, 300_000];
-    for size in sizes {
-        assert!(try_upload(&server.url, &noise(size, 1)).is_some());
-    }
-    // The tracer logs a call after it has returned, so the reply may arrive before its line.
-    eventually("all replies are traced", || std::fs::read_to_string(&trace).unwrap().matches("HTTP/1.1 201").count() == sizes.len());
-    let trace = std::fs::read_to_string(&trace).unwrap();
-    let mut synced = 0;
-    let mut replies = 0;
-    // The journal is a file whose writes are on disk when they return.
-    let synchronous = trace.lines().find(|line| line.contains("SYNC|O_DIRECT")).and_then(|line| line.rsplit("= ").next());
-    let journaled = synchronous.map(|file| format!("pwrite64({file}, "));
-    for line in trace.lines() {
-        // If other threads interrupt a call, the tracer writes two lines. The second one has the result.
-        let is_sync = (line.contains("fsync") || line.contains("fdatasync")) && line.ends_with("= 0");
-        let is_journaled = journaled.as_ref().is_some_and(|call| line.contains(call));
-        if is_sync || is_journaled && !line.contains("= -1") {
-            synced += 1;
-        } else if line.contains("HTTP/1.1 201") {
-            assert!(synced > 0, "a reply without an fsync before it:\n{line}");
-            (synced, replies) = (0, replies + 1);
-        }
-    }
-    assert_eq!(replies, sizes.len(), "{trace}");
 }
 
 #[test]

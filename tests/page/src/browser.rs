@@ -221,7 +221,7 @@ fn driver(scratch: &TempDir) -> (Child, u16) {
         let mut command = Command::new("chromedriver");
         command.env("TMPDIR", scratch.path());
         let started = command.arg("--port=0").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let mut driver = started.expect("chromedriver starts: it is in the package chromium-driver, and tests/run installs it");
+        let mut driver = started.expect("chromedriver starts: it is in the package chromium-driver, and tests/run outside installs it");
         let port = port(&mut driver);
         if port.is_none() {
             drop(driver.wait());

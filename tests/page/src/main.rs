@@ -1,6 +1,6 @@
 //! Tests the node's web page in a real browser (Chromium, through WebDriver) against real nodes.
 //!
-//! The tests need a browser, which `tests/run` installs. A test's name states the behaviour that it checks. Tests poll
+//! The tests need a browser, which `tests/run outside` installs. A test's name states the behaviour that it checks. Tests poll
 //! for a condition instead of sleeping for a fixed time.
 //!
 //! The two tests in [`scale`] also measure performance. To see their results, run `cargo build --workspace` and then

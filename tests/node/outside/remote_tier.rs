@@ -4,7 +4,7 @@ use std::path::Path;
 
 use gossip_cdn_cluster::{Node, Start, eventually, node_command, noise, refusal};
 
-use super::backup::{back_up, restore};
+use crate::storage::backup::{back_up, restore};
 
 const PREFIX: &str = "s3://tier/one";
 

@@ -4,13 +4,15 @@ use std::io::Write as _;
 use std::process::Command;
 
 use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise};
+use gossip_cdn_protocol::placement::parts::PART;
 
-use super::damage::metric;
+use crate::replication::transfers::{NARROW, Road, SIZE, bytes, counted, holds};
+use crate::storage::damage::metric;
 
 const MIB: usize = 1 << 20;
 
 /// A node on a disk of that size.
-pub(crate) fn on_small_disk(folder: &tempfile::TempDir, size: &str, flags: &[&str]) -> Node {
+fn on_small_disk(folder: &tempfile::TempDir, size: &str, flags: &[&str]) -> Node {
     let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     Node::start_as(&folder.path().join("data"), Start { flags, disk: Some(size.to_owned()), ..Start::default() })
 }
@@ -211,4 +213,24 @@ fn a_node_that_was_killed_starts_on_a_full_disk_and_gives_what_it_has() {
     command.args(["--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c", script, "sh"]);
     let output = command.arg(node_binary()).arg(disk.path()).arg(logs.path()).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "text\n", "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn a_transfer_resumes_though_its_first_half_has_taken_the_room_for_a_whole() {
+    let road = Road::new();
+    let folder = tempfile::tempdir().unwrap();
+    let bytes = bytes();
+    let mut first = road.node();
+    let second = Node::alone();
+    let path = first.upload("large.bin", &bytes);
+    second.upload("large.bin", &bytes);
+    road.narrow(2 * NARROW);
+    let node = on_small_disk(&folder, "118m", &["--no-bootstrap", "--reserve", "16MiB"]);
+    node.introduce(&first);
+    eventually("more than half of it is here", || counted(&node, "bytes_kept") > SIZE / 2 + PART);
+    first.server.kill();
+    assert!(!holds(&node), "in the middle of it");
+    node.introduce(&second);
+    eventually("it is here", || holds(&node));
+    assert!(node.get(&path).body == bytes);
 }

@@ -1,0 +1,65 @@
+//! Tests nodes that have a network namespace of their own, as they would have on another machine.
+
+use std::process::Command;
+
+use gossip_cdn_cluster::{Server, eventually, isolate, node_binary, refusal};
+
+use crate::access::closed::invitation_in;
+use crate::access::locking::AWS;
+
+/// The binary with these arguments, in the network namespace of a server.
+fn beside(server: &Server, arguments: &[&str]) -> Command {
+    let mut command = Command::new("nsenter");
+    isolate(&mut command).args(["--net", "--target", &server.pid().to_string()]).arg(node_binary()).args(arguments);
+    command
+}
+
+/// A node on a machine of its own, after that shell command has set up the network.
+fn on_new_machine(setup: &str, flags: &[&str]) -> Server {
+    let mut command = Command::new("unshare");
+    isolate(&mut command).args(["--net", "sh", "-ec", &format!(r#"ip link set lo up; {setup}; exec "$@""#), "sh"]);
+    Server::start(command.arg(node_binary()).args(["node", "--log", "warn"]).args(flags))
+}
+
+#[test]
+fn a_node_that_joins_another_machine_is_reachable_without_listen_and_refuses_loopback() {
+    let folder = tempfile::tempdir().unwrap();
+    let [first, second, third] = ["first", "second", "third"].map(|name| folder.path().join(name).display().to_string());
+    let link = |name: &str, host: u8| format!("ip address add 10.8.0.{host}/24 dev {name}; ip link set {name} up");
+    let setup = format!("ip link add near type veth peer name far; {}", link("near", 1));
+    let founder = on_new_machine(&setup, &["--closed", "--listen", "10.8.0.1:7701", "--data", &first]);
+    let ask =
+        |command: &str| String::from_utf8(beside(&founder, &[command, "--node", "http://10.8.0.1:7701"]).output().unwrap().stdout).unwrap();
+    let printed = ask("invite");
+    let invitation = invitation_in(&printed);
+
+    // This node only keeps the second machine's namespace alive.
+    let setup = format!("nsenter --net --target {} ip link set far netns $$; {}", founder.pid(), link("far", 2));
+    let machine = on_new_machine(&setup, &["--no-bootstrap", "--listen", "127.0.0.1:0", "--data", &third]);
+    let node = |flags: &[&str]| beside(&machine, &[&["node", "--log", "warn", "--data", &second], flags].concat());
+    for join in [&["--join", invitation][..], &[]] {
+        for loopback in [["--listen", "127.0.0.1:7701"], ["--advertise", "http://localhost:7701"]] {
+            let error = refusal(node(&[join, &loopback].concat()).env("GOSSIP_CDN_LOG", "error"));
+            assert!(error.contains(loopback[0]) && error.contains("http://10.8.0.1:7701"), "{error}");
+        }
+        let mut joined = Server::start(&mut node(join));
+        let has_state = |state: &str| ask("members").lines().any(|line| line.contains("http://10.8.0.2:7701") && line.contains(state));
+        eventually("the founder knows its address", || has_state("alive"));
+        let doctor = beside(&founder, &["doctor", "--node", "http://10.8.0.2:7701"]).output().unwrap();
+        assert!(String::from_utf8_lossy(&doctor.stdout).contains("http://10.8.0.2:7701 is reachable"), "{doctor:?}");
+        joined.terminate();
+        eventually("it has left", || has_state("left"));
+    }
+}
+
+#[test]
+fn a_locked_node_starts_without_a_network_but_cannot_invite_until_it_has_an_address() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = Command::new("unshare");
+    isolate(&mut command).args(["--net", "sh", "-ec", r#"ip link set lo up; exec "$@""#, "sh"]).arg(node_binary());
+    let server = Server::start(command.args(["node", "--log", "warn", "--listen", "0.0.0.0:7701", "--data"]).arg(folder.path()).envs(AWS));
+    let mut command = Command::new("nsenter");
+    isolate(&mut command).args(["--net", "--target", &server.pid().to_string()]).arg(node_binary());
+    let output = command.arg("invite").output().unwrap();
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--advertise"), "{output:?}");
+}
