@@ -31,7 +31,7 @@ pub fn respond(cluster: &str, map: &Map) -> HttpResponse {
 }
 
 fn content(nodes: &[NodeView]) -> String {
-    let count = |state: &str| nodes.iter().filter(|node| node.member.state == state).count();
+    let count = |state: &str| nodes.iter().filter(|node| node.member.state.name() == state).count();
     let counts = ["alive", "dead", "left"].map(|state| format!("<div><dt>{state}</dt><dd>{}</dd></div>\n", count(state))).concat();
     let members = if nodes.is_empty() {
         "<p>No node has joined yet. Start one with <code>gossip-cdn node</code> and the address of this page as <code>--bootstrap</code>.</p>\n".to_owned()
@@ -58,7 +58,8 @@ fn table(nodes: &[NodeView]) -> String {
 
 fn row(node: &NodeView) -> String {
     let member = &node.member;
-    let (state, address) = (member.state, Text(&member.address));
+    let state = member.state.name();
+    let address = Text(&member.address);
     // A dash stands for a number that the member did not report.
     let number = |number: Option<u64>| number.map_or_else(|| "–".to_owned(), |number| number.to_string());
     format!(

@@ -95,7 +95,7 @@ impl Origin {
 
     pub(crate) fn describe(&self) -> OriginResponse {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let requests: BTreeMap<_, _> = Outcome::ALL.into_iter().zip(self.requests.iter().map(read)).collect();
+        let requests: BTreeMap<_, _> = Outcome::ALL.map(str::to_owned).into_iter().zip(self.requests.iter().map(read)).collect();
         let hit_rate = read(&self.requests[Outcome::Hit as usize]) as f64 / requests.values().sum::<u64>().max(1) as f64;
         let (origin_requests, origin_bytes) = (read(&self.sent_requests), read(&self.received_bytes));
         OriginResponse { url: self.url.clone(), requests, hit_rate: (hit_rate * 1000.0).round() / 1000.0, origin_requests, origin_bytes }

@@ -4,15 +4,14 @@ use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::KeyId;
 use gossip_cdn_model::grant::scope::KeyScope;
-use gossip_cdn_schema::access::AccessKeyRequest;
+use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
-use serde_json::Value;
 
 use super::client::collect;
 use super::error::{CommandError, Tally};
 use super::list::delete;
-use super::screen::{Screen, bytes, entries, printable, table, text_of};
+use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome, owners};
 
 /// What an application usually needs.
@@ -80,17 +79,12 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
     match arguments.command {
         KeyCommand::Create(arguments) => create(screen, arguments).await,
         KeyCommand::Ls { json, connection } => {
-            let found: Value = connection.admin().await?.json("/-/keys").await?;
-            screen.raw(&if json { format!("{found}\n") } else { rows(&found) }).map(|()| Tally::default())
+            let found: Verbatim<AccessKeysResponse> = connection.admin().await?.json("/-/keys").await?;
+            screen.raw(&if json { format!("{}\n", found.json) } else { rows(found.read.keys) }).map(|()| Tally::default())
         }
         KeyCommand::Revoke { ids, connection } => delete(screen, &connection.admin().await?, "/-/keys", ids.iter(), "").await,
         KeyCommand::Backup(connection) => owners::back_up(screen, connection).await,
     }
-}
-
-/// The permissions in a node's description of a key.
-pub(crate) fn permissions(key: &Value) -> String {
-    printable(&Vec::from_iter(entries(key, "may").filter_map(Value::as_str)).join(" "))
 }
 
 async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
@@ -100,14 +94,15 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     let (seconds, bytes) = (span.map(|span| span.0.as_secs()), bytes.map(|size| size.0));
     let client = connection.admin().await?;
     let sent = client.write(Method::POST, "/-/keys").send_json(&AccessKeyRequest { name: name.unwrap_or_default(), may, seconds, bytes });
-    let key: Value = client.parse(&collect(client.success(sent).await?).await?)?;
-    let [id, secret, until] = ["id", "secret", "until"].map(|field| text_of(&key, field));
-    screen.line(&if json { key.to_string() } else { format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}") })?;
+    let key: Verbatim<AccessKeyResponse> = client.parse(&collect(client.success(sent).await?).await?)?;
+    let id = printable(&key.read.id);
+    let secret = printable(&key.read.secret.unwrap_or_default());
+    screen.line(&if json { key.json.to_string() } else { format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}") })?;
     screen.note(&format!(
         "The secret is shown only once. The key (permissions: {}) is valid on all your nodes until {}. Use its id and its \
          secret in S3 clients, `curl -u ID:SECRET`, the console or `gossip-cdn login`. To revoke it: gossip-cdn key revoke {id}",
-        permissions(&key),
-        if until.is_empty() { "it is revoked" } else { until.as_str() }
+        printable(&key.read.may.join(" ")),
+        printable(key.read.until.as_deref().unwrap_or("it is revoked"))
     ));
     Ok(Tally::default())
 }
@@ -124,13 +119,13 @@ fn scope(may: Vec<String>, buckets: &[String]) -> Vec<String> {
     [unplaced, placed].concat()
 }
 
-fn rows(found: &Value) -> String {
+fn rows(keys: Vec<AccessKeyResponse>) -> String {
     let mut rows = vec![["ID", "NAME", "MAY", "UNTIL", "STATE", "USED"].map(String::from).to_vec()];
-    rows.extend(entries(found, "keys").map(|key| {
-        let used = key["used"].as_u64().zip(key["bytes"].as_u64()).map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
-        let until = key["until"].as_str().map_or_else(|| "-".to_owned(), printable);
-        vec![text_of(key, "id"), text_of(key, "name"), permissions(key), until, text_of(key, "state"), used.unwrap_or_default()]
-    }));
+    for key in keys {
+        let used = key.used.zip(key.bytes).map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
+        let until = key.until.unwrap_or_else(|| "-".to_owned());
+        rows.push(vec![key.id, key.name, key.may.join(" "), until, key.state.name().to_owned(), used.unwrap_or_default()]);
+    }
     table(&rows)
 }
 

@@ -10,13 +10,13 @@ use bytes::BytesMut;
 use clap::Args;
 use gossip_cdn_schema::backup::{Frame, Manifest};
 use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::status::StatusResponse;
 use indicatif::HumanBytes;
-use serde_json::Value;
 
 use self::folder::BackupFolder;
 use super::client::chunk;
 use super::error::{CommandError, Tally};
-use super::screen::{Screen, printable, text_of};
+use super::screen::{Screen, printable};
 use super::{Connection, Outcome};
 
 /// Arguments of `backup`.
@@ -40,7 +40,7 @@ pub struct BackupArgs {
 
 pub(crate) async fn run(screen: &Screen, BackupArgs { dir, local, verify, replace, connection }: BackupArgs) -> Outcome {
     let client = connection.admin().await?;
-    let node = text_of(&client.json::<Value>("/status").await?, "id");
+    let node = printable(&client.json::<StatusResponse>("/status").await?.id);
     let mut folder = BackupFolder::open(&dir)?;
     let check_node = |folder: &BackupFolder, node: &str| if replace { Ok(()) } else { folder.check_node(node) };
     check_node(&folder, &node)?;

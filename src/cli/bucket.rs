@@ -3,22 +3,25 @@
 pub(crate) mod site;
 mod versions;
 
+use std::marker::PhantomData;
 use std::str::FromStr;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_model::object::Object;
+use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse};
 use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
+use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::size::Size;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 
 use super::client::{Client, with_query};
 use super::credentials::Staleness;
 use super::error::{CommandError, Tally};
-use super::list::{PAGE, size_of};
-use super::screen::{Screen, bytes, entries, printable, table, text_of};
+use super::list::PAGE;
+use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 
 /// The consistency modes of a bucket.
@@ -155,15 +158,16 @@ impl KeyRef {
     }
 
     /// The list of that folder.
-    pub(super) fn pages(&self, recursive: bool) -> Pages {
+    pub(super) fn pages(&self, recursive: bool) -> Pages<KeysResponse> {
         Pages::of(&format!("/-/buckets/{}", self.bucket), self.prefix(), recursive)
     }
 
     /// All keys in that folder and below it.
     pub(super) async fn keys(&self, client: &Client) -> Result<Vec<String>, CommandError> {
-        let (mut pages, mut keys) = (self.pages(true), Vec::new());
+        let mut pages = self.pages(true);
+        let mut keys = Vec::new();
         while let Some(page) = pages.next(client).await? {
-            keys.extend(entries(&page, "objects").filter_map(|object| object["key"].as_str()).map(str::to_owned));
+            keys.extend(page.read.objects.into_iter().map(|object| object.key));
         }
         Ok(keys)
     }
@@ -187,21 +191,46 @@ fn limit(text: &str, number: Result<u64, impl ToString>) -> Result<String, Strin
     if text == "none" { Ok(text.to_owned()) } else { number.map(|number| number.to_string()).map_err(|why| why.to_string()) }
 }
 
+/// A page of a list of buckets or keys.
+pub(super) trait Page: DeserializeOwned {
+    /// The cursor of the next page.
+    fn next(&self) -> Option<String>;
+}
+
+impl Page for BucketsResponse {
+    fn next(&self) -> Option<String> {
+        self.next.clone()
+    }
+}
+
+impl Page for KeysResponse {
+    fn next(&self) -> Option<String> {
+        self.next.clone()
+    }
+}
+
 /// A list of buckets or keys, page by page.
-pub(super) struct Pages {
+pub(super) struct Pages<P> {
     path: String,
     prefix: String,
     delimiter: Option<String>,
     /// `None` after the last page.
     after: Option<String>,
+    page: PhantomData<P>,
 }
 
-impl Pages {
+impl<P: Page> Pages<P> {
     fn of(path: &str, prefix: String, recursive: bool) -> Self {
-        Self { path: path.to_owned(), prefix, delimiter: (!recursive).then(|| "/".to_owned()), after: Some(String::new()) }
+        Self {
+            path: path.to_owned(),
+            prefix,
+            delimiter: (!recursive).then(|| "/".to_owned()),
+            after: Some(String::new()),
+            page: PhantomData,
+        }
     }
 
-    pub(super) async fn next(&mut self, client: &Client) -> Result<Option<Value>, CommandError> {
+    pub(super) async fn next(&mut self, client: &Client) -> Result<Option<Verbatim<P>>, CommandError> {
         let Some(after) = self.after.take() else { return Ok(None) };
         let query = [
             ("prefix", Some(self.prefix.clone())),
@@ -209,8 +238,8 @@ impl Pages {
             ("after", Some(after.clone())),
             ("limit", Some(PAGE.to_string())),
         ];
-        let page: Value = client.json(&with_query(&self.path, &query)).await?;
-        self.after = page["next"].as_str().map(Into::into);
+        let page: Verbatim<P> = client.json(&with_query(&self.path, &query)).await?;
+        self.after = page.read.next();
         if self.after == Some(after) {
             return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", client.node)));
         }
@@ -221,26 +250,26 @@ impl Pages {
 pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
     match arguments.command {
         BucketCommand::Ls { folder, recursive, json, staleness, connection } => {
-            let mut pages = folder.map_or_else(|| Pages::of("/-/buckets", String::new(), true), |folder| folder.pages(recursive));
             let client = connection.client().await?.reading(staleness.stale);
-            while let Some(page) = pages.next(&client).await? {
-                screen.raw(&if json { format!("{page}\n") } else { rows(&client, &page).await? })?;
+            match folder {
+                Some(folder) => list_keys(screen, &client, folder.pages(recursive), json).await?,
+                None => list_buckets(screen, &client, json).await?,
             }
         }
         BucketCommand::Make { bucket: name, consistency, connection } => {
             let bucket = make(&connection.client().await?, &name, consistency.clone()).await?;
-            if let Some(wanted) = consistency.filter(|wanted| bucket["consistency"] != **wanted) {
-                let mode = text_of(&bucket, "consistency");
+            if let Some(wanted) = consistency.filter(|wanted| bucket.consistency.name() != wanted) {
+                let mode = bucket.consistency.name();
                 return Err(CommandError::Conflict(format!(
                     "the bucket is {mode}; `gossip-cdn bucket consistency {name} {wanted}` changes that"
                 )));
             }
-            screen.line(&text_of(&bucket, "url"))?;
+            screen.line(&printable(&bucket.url))?;
         }
         BucketCommand::Rm { target, recursive, connection } => remove(&connection.client().await?, &target, recursive).await?,
         BucketCommand::Public { target, list, connection } => {
             let bucket = configure(screen, &connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
-            screen.line(&(text_of(&bucket, "url") + &escaped(&target.prefix())))?;
+            screen.line(&(printable(&bucket.url) + &escaped(&target.prefix())))?;
         }
         BucketCommand::Private { target, list, connection } => {
             if list && !target.key.is_empty() {
@@ -253,7 +282,7 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             }
         }
         BucketCommand::Consistency { bucket, mode, connection } => {
-            screen.line(&text_of(&show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?, "consistency"))?;
+            screen.line(show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?.consistency.name())?;
         }
         BucketCommand::Set(arguments) => versions::set(screen, arguments).await?,
         BucketCommand::Restore(arguments) => versions::restore(screen, arguments).await?,
@@ -271,19 +300,24 @@ async fn show_or_change(
     connection: Connection,
     bucket: &str,
     settings: &[(&str, Option<String>)],
-) -> Result<Value, CommandError> {
+) -> Result<BucketResponse, CommandError> {
     if settings.iter().any(|(_, value)| value.is_some()) {
         return change(screen, &connection.admin().await?, bucket, settings).await;
     }
-    Ok(connection.client().await?.json::<Value>(&format!("/-/buckets/{bucket}?limit=1")).await?["bucket"].take())
+    Ok(connection.client().await?.json::<KeysResponse>(&format!("/-/buckets/{bucket}?limit=1")).await?.bucket)
 }
 
 /// Changes settings, and names the members that do not know of that yet. Returns the bucket's description.
-async fn change(screen: &Screen, client: &Client, bucket: &str, settings: &[(&str, Option<String>)]) -> Result<Value, CommandError> {
+async fn change(
+    screen: &Screen,
+    client: &Client,
+    bucket: &str,
+    settings: &[(&str, Option<String>)],
+) -> Result<BucketResponse, CommandError> {
     let changed = client.change(Method::PATCH, &with_query(&format!("/-/buckets/{bucket}"), settings)).await?;
-    let members = client.json::<Value>("/members").await.unwrap_or_default();
-    let is_down = |member: &&Value| ["suspect", "dead", "left"].iter().any(|state| member["state"] == *state);
-    let down = Vec::from_iter(entries(&members, "members").filter(is_down).map(|member| text_of(member, "address")));
+    let known: Members = client.json("/members").await.unwrap_or_default();
+    let is_down = |member: &&MemberResponse| matches!(member.state, MemberStatus::Suspect | MemberStatus::Dead | MemberStatus::Left);
+    let down = Vec::from_iter(known.members.iter().filter(is_down).map(|member| printable(&member.address)));
     if !down.is_empty() {
         screen.note(&format!("these nodes are down or cut off, and use the old settings until they are back: {}", down.join(", ")));
     }
@@ -291,39 +325,61 @@ async fn change(screen: &Screen, client: &Client, bucket: &str, settings: &[(&st
 }
 
 /// The size of a bucket and its number of objects, each with its quota. Both are empty if the node does not show them.
-fn usage(bucket: &Value) -> [String; 2] {
-    let used = |name: &str| Some((bucket["usage"][name].as_u64()?, bucket["usage"][format!("max_{name}")].as_u64()));
-    let size = used("bytes").map(|(used, most)| most.map_or_else(|| bytes(used), |most| format!("{} of {}", bytes(used), bytes(most))));
-    let objects = used("objects")
-        .map(|(used, most)| most.map_or_else(|| counted(used, "object"), |most| format!("{used} of {}", counted(most, "object"))));
-    [size, objects].map(Option::unwrap_or_default)
+fn usage(bucket: &BucketResponse) -> [String; 2] {
+    let Some(BucketUsageResponse { objects, bytes: size, max_objects, max_bytes, .. }) = bucket.usage else { return Default::default() };
+    [
+        max_bytes.map_or_else(|| bytes(size), |most| format!("{} of {}", bytes(size), bytes(most))),
+        max_objects.map_or_else(|| counted(objects, "object"), |most| format!("{objects} of {}", counted(most, "object"))),
+    ]
 }
 
 /// Who may read a bucket, in words.
-fn readers(bucket: &Value, is_locked: bool) -> String {
-    let prefixes = Vec::from_iter(entries(bucket, "public_prefixes").filter_map(Value::as_str).map(printable)).join(" ");
-    let listable = if bucket["listable"] == true { ", listable" } else { "" };
-    match (bucket["public"] == true, prefixes.is_empty()) {
-        (true, _) => format!("public{listable}"),
-        (false, false) => format!("public under {prefixes}{listable}"),
-        (false, true) if bucket["site"] == true => "site".to_owned(),
-        (false, true) => (if is_locked { "private" } else { "open" }).to_owned(),
+fn readers(bucket: &BucketResponse, is_locked: bool) -> String {
+    let listable = if bucket.listable { ", listable" } else { "" };
+    if bucket.public {
+        format!("public{listable}")
+    } else if !bucket.public_prefixes.is_empty() {
+        format!("public under {}{listable}", bucket.public_prefixes.join(" "))
+    } else if bucket.site {
+        "site".to_owned()
+    } else {
+        if is_locked { "private" } else { "open" }.to_owned()
     }
 }
 
-async fn rows(client: &Client, page: &Value) -> Result<String, CommandError> {
-    let is_locked = page["buckets"].is_array() && client.is_locked().await?;
-    let buckets = entries(page, "buckets").map(|bucket| {
-        let [size, objects] = usage(bucket);
-        vec![text_of(bucket, "created"), size, objects, text_of(bucket, "consistency"), readers(bucket, is_locked), text_of(bucket, "name")]
-    });
-    let folders = entries(page, "folders").filter_map(Value::as_str).map(|folder| vec![String::new(), "folder".into(), printable(folder)]);
-    let objects = entries(page, "objects").map(|object| vec![text_of(object, "created"), size_of(object), text_of(object, "key")]);
-    Ok(table(&buckets.chain(folders).chain(objects).collect::<Vec<_>>()))
+async fn list_buckets(screen: &Screen, client: &Client, json: bool) -> Result<(), CommandError> {
+    let mut pages = Pages::<BucketsResponse>::of("/-/buckets", String::new(), true);
+    while let Some(page) = pages.next(client).await? {
+        if json {
+            screen.line(&page.json.to_string())?;
+            continue;
+        }
+        let is_locked = client.is_locked().await?;
+        let row = |bucket: BucketResponse| {
+            let [size, objects] = usage(&bucket);
+            let readers = readers(&bucket, is_locked);
+            vec![bucket.created, size, objects, bucket.consistency.name().to_owned(), readers, bucket.name]
+        };
+        screen.raw(&table(&Vec::from_iter(page.read.buckets.into_iter().map(row))))?;
+    }
+    Ok(())
+}
+
+async fn list_keys(screen: &Screen, client: &Client, mut pages: Pages<KeysResponse>, json: bool) -> Result<(), CommandError> {
+    while let Some(page) = pages.next(client).await? {
+        if json {
+            screen.line(&page.json.to_string())?;
+            continue;
+        }
+        let folders = page.read.folders.into_iter().map(|folder| vec![String::new(), "folder".into(), folder]);
+        let objects = page.read.objects.into_iter().map(|object| vec![object.created, bytes(object.size), object.key]);
+        screen.raw(&table(&Vec::from_iter(folders.chain(objects))))?;
+    }
+    Ok(())
 }
 
 /// Makes a bucket unless it is there, and returns its description.
-pub(super) async fn make(client: &Client, bucket: &str, consistency: Option<String>) -> Result<Value, CommandError> {
+pub(super) async fn make(client: &Client, bucket: &str, consistency: Option<String>) -> Result<BucketResponse, CommandError> {
     client.change(Method::PUT, &with_query(&format!("/-/buckets/{bucket}"), &[("consistency", consistency)])).await
 }
 
@@ -334,23 +390,18 @@ pub(super) async fn configure(
     target: &KeyRef,
     public: Option<bool>,
     listable: Option<bool>,
-) -> Result<Value, CommandError> {
+) -> Result<BucketResponse, CommandError> {
     let [public, listable] = [public, listable].map(|value| value.map(|value| value.to_string()));
     let query = [("prefix", Some(target.prefix())), ("public", public), ("listable", listable)];
     change(screen, client, &target.bucket, &query).await
-}
-
-/// Whether a bucket's description says that anyone may read under a prefix.
-pub(super) fn is_public(bucket: &Value, prefix: &str) -> bool {
-    bucket["public"] == true || entries(bucket, "public_prefixes").filter_map(Value::as_str).any(|public| prefix.starts_with(public))
 }
 
 async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandError> {
     let delete = async |path: String| client.perform(Method::DELETE, &path).await.map(drop);
     let (mut pages, mut was_folder) = (target.pages(true), false);
     while recursive && let Some(page) = pages.next(client).await? {
-        for key in entries(&page, "objects").filter_map(|object| object["key"].as_str()) {
-            delete(path_of(&target.bucket, key)).await?;
+        for object in page.read.objects {
+            delete(path_of(&target.bucket, &object.key)).await?;
             was_folder = true;
         }
     }

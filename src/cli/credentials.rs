@@ -20,7 +20,7 @@ use clap::Args;
 pub(crate) use gossip_cdn_client::client::Key;
 use gossip_cdn_model::grant::KeyId;
 use gossip_cdn_platform::admin_key::AdminKey;
-use serde_json::Value;
+use gossip_cdn_schema::access::AdminKeyResponse;
 
 use super::address::{BlobName, NodeUrl};
 use super::client::Client;
@@ -156,10 +156,9 @@ async fn with_admin_key(client: &Client) -> Result<Client, Option<String>> {
     let pin = Pin::default();
     let mut pinned = client.clone().pinned(Rc::clone(&pin)).map_err(|error| error.to_string())?;
     pinned.time_limit = PROBE;
-    let located: Value = pinned.json("/-/admin-key").await.or(Err(None))?;
-    let file = located["file"].as_str().ok_or(None)?;
-    let source = printable(file);
-    let key = AdminKey::read(Path::new(file)).ok_or_else(|| format!("this user cannot read the admin key in {source}"))?;
+    let AdminKeyResponse { file } = pinned.json("/-/admin-key").await.or(Err(None))?;
+    let source = printable(&file);
+    let key = AdminKey::read(Path::new(&file)).ok_or_else(|| format!("this user cannot read the admin key in {source}"))?;
     if pin.get() != Some(&key.node) {
         return Err(Some(format!("the admin key in {source} was not sent, because the server is not the node that wrote it")));
     }

@@ -17,15 +17,16 @@ use std::time::Duration;
 use awc::http::header;
 use clap::Args;
 use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::Members;
-use gossip_cdn_schema::status::Standing;
-use serde::Deserialize as _;
+use gossip_cdn_schema::placement::PlacementResponse;
+use gossip_cdn_schema::status::StatusResponse;
 use serde_json::{Value, json};
 
 use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::health;
-use super::screen::{Screen, printable, table};
+use super::screen::{Screen, table};
 use super::{Connection, Outcome};
 
 /// If two clocks differ by more, warn: they decide which of two concurrent writes is the later one.
@@ -122,44 +123,51 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
 
 /// The checks that need a key on a locked node.
 async fn inspect(client: &Client) -> Vec<Finding> {
-    let status = client.json::<Value>("/status").await;
-    let status = status.as_ref();
-    if let Err(CommandError::Denied(why)) = status {
-        return vec![Finding::fault("access", why, "the remaining checks need a key with the read right on all buckets")];
+    let status: StatusResponse = match client.json("/status").await {
+        Ok(status) => status,
+        Err(CommandError::Denied(why)) => {
+            return vec![Finding::fault("access", why, "the remaining checks need a key with the read right on all buckets")];
+        }
+        Err(error) => return vec![Finding::fault("version", error.to_string(), "check that --node is the base URL of a Gossip CDN node")],
+    };
+    let placement: Option<PlacementResponse> = client.json("/-/placement").await.ok();
+    let placement = placement.as_ref();
+    let mut findings =
+        vec![version(&status), storage::disk(status.disk.as_ref()), storage::damage(&status.damage), storage::copies(placement)];
+    findings.extend(storage::damaged_records(&status));
+    findings.extend(storage::rebuilt_indexes(&status.damage));
+    findings.extend(placement.and_then(|placement| placement.object_store.as_ref()).map(storage::object_store));
+    match inspect_network(client, &status, placement).await {
+        Ok(found) => findings.extend(found),
+        Err(error) => findings.push(Finding::fault("members", error.to_string(), "see the other checks and the node's log")),
     }
-    let placement: Value = client.json("/-/placement").await.unwrap_or_default();
-    let mut findings = vec![version(status), storage::disk(status), storage::damage(status), storage::copies(&placement)];
-    findings.extend(status.ok().and_then(storage::damaged_records));
-    findings.extend(status.ok().and_then(storage::rebuilt_indexes));
-    findings.extend(storage::object_store(&placement["object_store"]));
-    if let Ok(status) = status {
-        let unreadable =
-            |error: CommandError| vec![Finding::fault("members", error.to_string(), "see the other checks and the node's log")];
-        findings.extend(inspect_network(client, status, &placement).await.unwrap_or_else(unreadable));
-    }
-    findings.extend(bootstraps(status));
-    findings.extend([exposed, plain_keys, certificate].into_iter().filter_map(|check| check(status.ok()?)));
+    findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
+    findings.extend([exposed, plain_keys, certificate].into_iter().filter_map(|check| check(&status)));
     findings
 }
 
 /// The checks that concern the other nodes.
-async fn inspect_network(client: &Client, status: &Value, placement: &Value) -> Result<Vec<Finding>, CommandError> {
-    let standing = Standing::deserialize(status).map_err(|error| CommandError::Failed(format!("cannot read the status: {error}")))?;
-    let (known, map): (Members, Value) = (client.json("/members").await?, client.json("/network").await?);
+async fn inspect_network(
+    client: &Client,
+    status: &StatusResponse,
+    placement: Option<&PlacementResponse>,
+) -> Result<Vec<Finding>, CommandError> {
+    let known: Members = client.json("/members").await?;
+    let map: Map = client.json("/network").await?;
     let mut findings = Vec::from_iter(versions::check(status, &map));
-    if let Some(finding) = members::exclusion(&standing, &known, status["blobs"] != 0).or_else(|| reachability::without_relay(&known)) {
+    if let Some(finding) = members::exclusion(&status.standing, &known, status.blobs != 0).or_else(|| reachability::without_relay(&known)) {
         // To such a node the voters seem to be lost, and the advice to recover or to create a history would do harm.
         findings.push(finding);
         return Ok(findings);
     }
-    findings.extend(members::check(&standing, &known));
-    findings.extend(storage::full_members(placement, &known));
+    findings.extend(members::check(&status.standing, &known));
+    findings.extend(placement.and_then(|placement| storage::full_members(placement, &known)));
     findings.extend(reachability::check(status, &known));
     findings.extend(readiness::of_members(&known, &map));
     if !versions::has_incompatible_voter(status) {
         findings.push(consensus::history(status, &known, readiness::misses_majority(client, &known).await));
     }
-    findings.extend(consensus::two_voters(status, &known));
+    findings.extend(consensus::two_voters(&status.epoch, &known));
     Ok(findings)
 }
 
@@ -170,7 +178,7 @@ fn as_json(finding: &Finding) -> Value {
 fn as_text(findings: &[Finding]) -> String {
     let mut rows = Vec::new();
     for finding in findings {
-        rows.push(vec![finding.verdict.name().into(), finding.check.into(), printable(&finding.detail)]);
+        rows.push(vec![finding.verdict.name().into(), finding.check.into(), finding.detail.clone()]);
         if let Some(remedy) = &finding.remedy {
             rows.push(vec![String::new(), String::new(), format!("-> {remedy}")]);
         }
@@ -201,28 +209,24 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
 }
 
 /// Warns about an open node that other machines can reach.
-fn exposed(status: &Value) -> Option<Finding> {
+fn exposed(status: &StatusResponse) -> Option<Finding> {
     let detail = "the node is open and accepts connections from other machines, so anyone who can reach it can read, write and delete";
     let remedy = "listen on 127.0.0.1 only, or start a locked node with a new data folder: see docs/access.md";
-    (status["exposed"] == true).then(|| Finding::warning("access", detail, remedy))
+    status.exposed.then(|| Finding::warning("access", detail, remedy))
 }
 
 /// Warns if clients cannot use HTTPS under one of the node's names.
-fn certificate(status: &Value) -> Option<Finding> {
+fn certificate(status: &StatusResponse) -> Option<Finding> {
     let detail = "a certificate is missing or has expired, so HTTPS fails under its name";
     let remedy = "wait a minute if the name is new; otherwise the node's log says why. If you use --tls-cert, renew that file";
-    (status["lacks_certificate"] == true).then(|| Finding::warning("https", detail, remedy))
+    status.lacks_certificate.then(|| Finding::warning("https", detail, remedy))
 }
 
 /// Warns if secrets have crossed a network unencrypted.
-fn plain_keys(status: &Value) -> Option<Finding> {
-    let count = status["plain_keys"].as_u64().filter(|count| *count > 0)?;
+fn plain_keys(status: &StatusResponse) -> Option<Finding> {
+    let detail = format!("access keys were sent over plain HTTP, where others can read them (requests: {})", status.plain_keys);
     let remedy = "give the node a certificate, or put it behind a TLS proxy, and have clients use https://";
-    Some(Finding::warning(
-        "access",
-        format!("access keys were sent over plain HTTP, where others can read them (requests: {count})"),
-        remedy,
-    ))
+    (status.plain_keys > 0).then(|| Finding::warning("access", detail, remedy))
 }
 
 /// Compares two clocks, both as time since 1970. A date in a header has whole seconds.
@@ -242,26 +246,18 @@ fn clocks(ours: Duration, theirs: Duration) -> Finding {
     }
 }
 
-fn version(status: Result<&Value, &CommandError>) -> Finding {
+fn version(status: &StatusResponse) -> Finding {
     let ours = env!("CARGO_PKG_VERSION");
-    match status.map(|status| status["version"].as_str()) {
-        Ok(Some(theirs)) if theirs == ours => Finding::fine("version", format!("the node and this client both have version {ours}")),
-        Ok(Some(theirs)) => Finding::warning(
-            "version",
-            format!("the node has version {theirs}, but this client has version {ours}"),
-            "upgrade the older one: some features do not work across versions",
-        ),
-        Ok(None) => Finding::unknown("version", "the node does not report its version"),
-        Err(error) => Finding::fault("version", error.to_string(), "check that --node is the base URL of a Gossip CDN node"),
+    if status.version == ours {
+        return Finding::fine("version", format!("the node and this client both have version {ours}"));
     }
+    let detail = format!("the node has version {}, but this client has version {ours}", status.version);
+    Finding::warning("version", detail, "upgrade the older one: some features do not work across versions")
 }
 
-/// Whether the node is registered at its bootstrap nodes.
-fn bootstraps(status: Result<&Value, &CommandError>) -> Vec<Finding> {
-    let Some(known) = status.ok().and_then(|status| status["bootstraps"].as_object()) else {
-        return vec![Finding::unknown("bootstrap", "the node does not report its bootstrap nodes")];
-    };
-    let judged = |(address, registered): (&String, &Value)| match registered.as_bool() {
+/// Whether the node is registered at one of its bootstrap nodes.
+fn bootstrap(address: &str, registered: Option<bool>) -> Finding {
+    match registered {
         Some(true) => Finding::fine("bootstrap", format!("the node is registered at {address}")),
         // Known members work without it, so this is no error of the node.
         Some(false) => Finding::warning(
@@ -271,12 +267,13 @@ fn bootstraps(status: Result<&Value, &CommandError>) -> Vec<Finding> {
              release and --cluster, or correct --bootstrap",
         ),
         None => Finding::unknown("bootstrap", format!("the node has not registered at {address} yet")),
-    };
-    known.iter().map(judged).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_schema::status::{RefusalReason, Standing};
+
     use super::*;
 
     #[test]
@@ -293,29 +290,22 @@ mod tests {
 
     #[test]
     fn an_exposed_node_and_unencrypted_keys_are_warnings() {
-        let verdicts = |status: Value| [exposed(&status), plain_keys(&status)].map(|found| found.map(|finding| finding.verdict));
-        assert_eq!(verdicts(json!({"exposed": true, "plain_keys": 0})), [Some(Verdict::Warning), None]);
-        assert_eq!(verdicts(json!({"exposed": false, "plain_keys": 2})), [None, Some(Verdict::Warning)]);
+        let verdicts = |status| [exposed(&status), plain_keys(&status)].map(|found| found.map(|finding| finding.verdict));
+        assert_eq!(verdicts(StatusResponse { exposed: true, ..Default::default() }), [Some(Verdict::Warning), None]);
+        assert_eq!(verdicts(StatusResponse { plain_keys: 2, ..Default::default() }), [None, Some(Verdict::Warning)]);
     }
 
     #[test]
     fn a_bootstrap_node_is_judged_by_what_the_node_says() {
-        let verdict = |registered: Value| bootstraps(Ok(&json!({"bootstraps": {"http://b": registered}})))[0].verdict;
-        assert_eq!(
-            [verdict(json!(true)), verdict(json!(false)), verdict(Value::Null)],
-            [Verdict::Fine, Verdict::Warning, Verdict::Unknown]
-        );
-        assert!(bootstraps(Ok(&json!({"bootstraps": {}}))).is_empty());
-        assert_eq!(bootstraps(Ok(&json!({})))[0].verdict, Verdict::Unknown);
+        let verdict = |registered| bootstrap("http://b", registered).verdict;
+        assert_eq!([Some(true), Some(false), None].map(verdict), [Verdict::Fine, Verdict::Warning, Verdict::Unknown]);
     }
 
     #[test]
     fn every_fault_has_a_remedy() {
-        let error = CommandError::Failed("x".into());
-        let mut findings = vec![version(Err(&error))];
-        let refused = Some(gossip_cdn_schema::status::RefusalReason("it was expelled".into()));
+        let mut findings = vec![version(&StatusResponse { version: "0.0.0".into(), ..Default::default() })];
+        let refused = Some(RefusalReason("it was expelled".into()));
         findings.extend(members::exclusion(&Standing { refused, ..Standing::default() }, &Members::default(), true));
-        findings.push(version(Ok(&json!({"version": "0.0.0"}))));
         for finding in &findings {
             assert!(finding.remedy.is_some(), "{finding:?}");
         }

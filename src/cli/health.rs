@@ -6,9 +6,8 @@ pub(crate) mod scrub;
 
 use std::time::Duration;
 
-use gossip_cdn_schema::health::HealthResponse;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use gossip_cdn_schema::health::{AtRiskPage, HealthResponse};
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::client::{Client, with_query};
@@ -34,15 +33,6 @@ pub(crate) enum Listing {
     AtRisk,
 }
 
-#[derive(Debug, Deserialize)]
-struct FilePage {
-    blobs: Vec<Value>,
-    /// The ids of the members that are down, and may come back with a copy.
-    absent: Vec<String>,
-    unanswered: bool,
-    next: Option<String>,
-}
-
 /// The pages of a listing.
 struct FilePages<'a> {
     client: &'a Client,
@@ -56,12 +46,12 @@ impl<'a> FilePages<'a> {
         Self { client, listing, after: None, has_ended: false }
     }
 
-    async fn next_page(&mut self) -> Result<Option<FilePage>, CommandError> {
+    async fn next_page(&mut self) -> Result<Option<AtRiskPage>, CommandError> {
         if self.has_ended {
             return Ok(None);
         }
         let query = [("lost", (self.listing == Listing::Lost).then(|| "true".to_owned())), ("after", self.after.clone())];
-        let page: FilePage = self.client.json(&with_query("/-/health/files", &query)).await?;
+        let page: AtRiskPage = self.client.json(&with_query("/-/health/files", &query)).await?;
         if page.next.is_some() && page.next == self.after {
             return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", self.client.node)));
         }

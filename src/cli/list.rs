@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use awc::http::Method;
 use clap::Args;
+use gossip_cdn_schema::blobs::{BlobResponse, HoldersResponse, LiveVersion, Versions};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -12,7 +13,7 @@ use super::client::{Client, with_query};
 use super::credentials::Staleness;
 use super::error::{CommandError, Tally};
 use super::health::{self, Listing};
-use super::screen::{Screen, bytes, entries, printable, table, text_of};
+use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 
 /// Blobs requested at a time with `--all`: the most that a node gives.
@@ -80,7 +81,7 @@ pub struct BlobArgs {
 /// A page of `GET /blobs`.
 #[derive(Debug, Deserialize)]
 struct BlobPage {
-    blobs: Vec<Value>,
+    blobs: Vec<Verbatim<BlobResponse>>,
     next: Option<String>,
 }
 
@@ -110,7 +111,7 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
             ("copies", (!json).then(|| "true".into())),
         ];
         let page: BlobPage = client.json(&with_query("/blobs", &query)).await?;
-        screen.raw(&if json { json_entries(&page, printed > 0) } else { rows(&page.blobs) })?;
+        screen.raw(&if json { json_entries(&page, printed > 0) } else { rows(page.blobs.iter().map(|blob| &blob.read)) })?;
         printed += page.blobs.len();
         // If the cursor does not move, this loop would never end.
         let moved = page.next != after;
@@ -132,27 +133,31 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
 
 /// The entries of a page, as a piece of one long JSON list.
 fn json_entries(page: &BlobPage, continued: bool) -> String {
-    let entries: Vec<String> = page.blobs.iter().map(Value::to_string).collect();
+    let entries: Vec<String> = page.blobs.iter().map(|blob| blob.json.to_string()).collect();
     let comma = if continued && !entries.is_empty() { ",\n" } else { "" };
     format!("{comma}{}", entries.join(",\n"))
 }
 
-pub(super) fn rows(blobs: &[Value]) -> String {
-    let copies = |count: u64| format!("{count} {}", if count == 1 { "copy" } else { "copies" });
-    let copies = |blob: &Value| blob["copies"].as_u64().map(copies).unwrap_or_default();
-    let row = |blob: &Value| {
-        vec![text_of(blob, "id"), text_of(blob, "created"), size_of(blob), copies(blob), text_of(blob, "media_type"), name_of(blob)]
+pub(super) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> String {
+    let row = |blob: &BlobResponse| {
+        vec![
+            blob.id.clone(),
+            blob.created.clone(),
+            blob.size.map(bytes).unwrap_or_default(),
+            blob.copies.map(|count| format!("{count} {}", if count == 1 { "copy" } else { "copies" })).unwrap_or_default(),
+            blob.media_type.clone().unwrap_or_default(),
+            name_of(&blob.file_name, &blob.bucket, &blob.key),
+        ]
     };
-    table(&blobs.iter().map(row).collect::<Vec<_>>())
+    table(&Vec::from_iter(blobs.into_iter().map(row)))
 }
 
 /// The file name of a blob, or its bucket and key.
-pub(super) fn name_of(blob: &Value) -> String {
-    if blob["bucket"].is_null() { text_of(blob, "file_name") } else { format!("{}/{}", text_of(blob, "bucket"), text_of(blob, "key")) }
-}
-
-pub(super) fn size_of(blob: &Value) -> String {
-    blob["size"].as_u64().map(bytes).unwrap_or_default()
+pub(super) fn name_of(file_name: &Option<String>, bucket: &Option<String>, key: &Option<String>) -> String {
+    match (bucket, key) {
+        (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
+        _ => file_name.clone().unwrap_or_default(),
+    }
 }
 
 pub(crate) async fn rm(screen: &Screen, arguments: RmArgs) -> Outcome {
@@ -190,17 +195,19 @@ pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let BlobArgs { blob, json, staleness, connection } = arguments;
     let client = connection.reader(std::slice::from_ref(&blob), &[]).await?.reading(staleness.stale);
     let blob = client.resolve(&blob).await?;
-    let listing: Value = client.of(&blob).json(&format!("/blobs/{}/versions", blob.id)).await?;
+    let listing: Verbatim<Versions> = client.of(&blob).json(&format!("/blobs/{}/versions", blob.id)).await?;
     if json {
-        return screen.line(&listing.to_string()).map(|()| Tally::default());
+        return screen.line(&listing.json.to_string()).map(|()| Tally::default());
     }
-    let row = |version: &Value| {
-        let place = if version["version"] == listing["winner"] { "winner" } else { "sibling" };
-        let size = if version["deleted"] == true { "deleted".into() } else { size_of(version) };
-        vec![place.into(), text_of(version, "version"), size, text_of(version, "media_type"), name_of(version)]
+    let Versions { winner, versions, reason, .. } = listing.read;
+    let row = |version: LiveVersion| {
+        let place = if version.version == winner { "winner" } else { "sibling" };
+        let size = version.size.map_or_else(|| "deleted".to_owned(), bytes);
+        let name = name_of(&version.file_name, &version.bucket, &version.key);
+        vec![place.into(), version.version, size, version.media_type.unwrap_or_default(), name]
     };
-    screen.raw(&table(&entries(&listing, "versions").map(row).collect::<Vec<_>>()))?;
-    screen.note(&text_of(&listing, "reason"));
+    screen.raw(&table(&Vec::from_iter(versions.into_iter().map(row))))?;
+    screen.note(&printable(&reason));
     Ok(Tally::default())
 }
 
@@ -208,19 +215,15 @@ pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let BlobArgs { blob, json, staleness, connection } = arguments;
     let client = connection.reader(std::slice::from_ref(&blob), &[]).await?.reading(staleness.stale);
     let blob = client.resolve(&blob).await?;
-    let found: Value = client.of(&blob).json(&format!("/blobs/{}/holders", blob.id)).await?;
+    let found: Verbatim<HoldersResponse> = client.of(&blob).json(&format!("/blobs/{}/holders", blob.id)).await?;
     if json {
-        return screen.line(&found.to_string()).map(|()| Tally::default());
+        return screen.line(&found.json.to_string()).map(|()| Tally::default());
     }
-    let rows: Vec<_> = entries(&found, "holders").map(|holder| vec![text_of(holder, "id"), text_of(holder, "address")]).collect();
+    let HoldersResponse { holders, members, version, asked, .. } = found.read;
+    let rows = Vec::from_iter(holders.into_iter().map(|holder| vec![holder.id, holder.address]));
     screen.raw(&table(&rows))?;
-    screen.note(&format!(
-        "{} of {} live members are known to hold version {}; {} other nodes were queried",
-        rows.len(),
-        text_of(&found, "members"),
-        text_of(&found, "version"),
-        text_of(&found, "asked")
-    ));
+    let version = printable(&version);
+    screen.note(&format!("{} of {members} live members are known to hold version {version}; {asked} other nodes were queried", rows.len()));
     Ok(Tally::default())
 }
 
@@ -228,16 +231,21 @@ pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
 mod tests {
     use super::*;
 
+    /// A page of deleted blobs with these ids.
+    fn page(ids: &[&str]) -> BlobPage {
+        let blob = |id: &&str| serde_json::json!({"id": id, "url": "", "version": "", "created": "today", "deleted": true});
+        serde_json::from_value(serde_json::json!({"blobs": Vec::from_iter(ids.iter().map(blob))})).unwrap()
+    }
+
     #[test]
     fn pages_join_to_one_json_list() {
-        let page = |blobs: &str| serde_json::from_str::<BlobPage>(&format!(r#"{{"blobs": [{blobs}], "next": null}}"#)).unwrap();
-        let text = [json_entries(&page("1, 2"), false), json_entries(&page(""), true), json_entries(&page("3"), true)].concat();
-        assert_eq!(serde_json::from_str::<Value>(&format!("[{text}]")).unwrap(), serde_json::json!([1, 2, 3]));
+        let text = [json_entries(&page(&["1", "2"]), false), json_entries(&page(&[]), true), json_entries(&page(&["3"]), true)].concat();
+        let blobs: Vec<BlobResponse> = serde_json::from_str(&format!("[{text}]")).unwrap();
+        assert_eq!(Vec::from_iter(blobs.into_iter().map(|blob| blob.id)), ["1", "2", "3"]);
     }
 
     #[test]
     fn deleted_blobs_have_rows_too() {
-        let page: BlobPage = serde_json::from_str(r#"{"blobs": [{"id": "67e55044-10b1-426f-9247-bb680e5fe0c8"}], "next": null}"#).unwrap();
-        assert_eq!(rows(&page.blobs), "67e55044-10b1-426f-9247-bb680e5fe0c8\n");
+        assert_eq!(rows([&page(&["1"]).blobs[0].read]), "1  today\n");
     }
 }

@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use console::Term;
 use gossip_cdn_platform::file::replace;
+use gossip_cdn_schema::access::CallerResponse;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::Outcome;
-use super::access_keys::permissions;
 use super::address::NodeUrl;
 use super::client::Client;
 use super::credentials::{Key, asks_for_key, variable};
@@ -88,13 +87,13 @@ pub(crate) async fn login(screen: &Screen, LoginArgs { node }: LoginArgs) -> Out
     if let Some(key) = &key {
         client = client.with_key(key.clone())?;
     }
-    let caller: Value = client.json("/-/whoami").await?;
+    let caller: CallerResponse = client.json("/-/whoami").await?;
     logins.default = Some(node.to_string());
     logins.keys.remove(&node.to_string());
     logins.keys.extend(key.iter().map(|key| (node.to_string(), key.reveal())));
     let file = logins.save()?;
     screen.note(&match key {
-        Some(key) => format!("saved the key {} ({}) in {}", printable(&key.id), permissions(&caller), file.display()),
+        Some(key) => format!("saved the key {} ({}) in {}", printable(&key.id), printable(&caller.may.join(" ")), file.display()),
         None => "this node is open, so it needs no key".to_owned(),
     });
     screen.note(&format!("commands now connect to {node}, unless --node or GOSSIP_CDN_NODE names another node"));

@@ -6,13 +6,13 @@ use std::time::Duration;
 use awc::http::{Method, StatusCode, header};
 use clap::Args;
 use gossip_cdn_client::events::EventReader;
+use gossip_cdn_schema::messages::{AcceptedMessage, MessageResponse};
 use serde::Deserialize;
-use serde_json::Value;
 use uuid::Uuid;
 
 use super::client::{Client, collect, with_query};
 use super::error::{CommandError, Tally};
-use super::screen::{Screen, text_of};
+use super::screen::{Screen, Verbatim, printable};
 use super::{Connection, Outcome};
 
 /// One byte more than a node accepts, so that it refuses a message that is too long.
@@ -82,7 +82,7 @@ pub struct AdoptArgs {
 
 #[derive(Debug, Deserialize)]
 struct MessagePage {
-    messages: Vec<Value>,
+    messages: Vec<Verbatim<MessageResponse>>,
     next: Option<String>,
 }
 
@@ -100,8 +100,8 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     let request = client.write(Method::POST, &with_query("/messages", &query)).insert_header((header::CONTENT_TYPE, media_type));
     let response = client.success(request.send_body(body)).await?;
     let delivered = response.status() == StatusCode::CREATED;
-    let said: Value = client.parse(&collect(response).await?)?;
-    screen.line(&if json { said.to_string() } else { text_of(&said, "id") })?;
+    let said: Verbatim<AcceptedMessage> = client.parse(&collect(response).await?)?;
+    screen.line(&if json { said.json.to_string() } else { printable(&said.read.id) })?;
     if !delivered && wait.is_some() {
         return Err(CommandError::Failed(
             "the message is stored on the node but not delivered yet; `gossip-cdn message history --pending` lists it".into(),
@@ -125,8 +125,8 @@ pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome 
         for message in &page.messages {
             show(screen, message, json)?;
         }
-        let last = page.messages.last().and_then(|message| message.get("cursor")).and_then(Value::as_str);
-        after = page.next.clone().or_else(|| last.map(ToOwned::to_owned)).or(after);
+        let last = page.messages.last().and_then(|message| message.read.cursor.clone());
+        after = page.next.clone().or(last).or(after);
         if page.next.is_none() {
             break;
         }
@@ -159,16 +159,14 @@ async fn follow_from(screen: &Screen, client: &Client, cursor: &mut String, json
     Ok(())
 }
 
-fn show(screen: &Screen, message: &Value, json: bool) -> Result<(), CommandError> {
+fn show(screen: &Screen, message: &Verbatim<MessageResponse>, json: bool) -> Result<(), CommandError> {
     if json {
-        return screen.line(&message.to_string());
+        return screen.line(&message.json.to_string());
     }
-    let number = message.get("number").and_then(Value::as_u64).map(|number| format!("#{number} ")).unwrap_or_default();
-    let body = match message.get("encoding") {
-        None => text_of(message, "body"),
-        Some(_) => format!("({} in base64) {}", text_of(message, "media_type"), text_of(message, "body")),
-    };
-    screen.line(&format!("{}  {}  {number}{body}", text_of(message, "sent"), text_of(message, "origin")))
+    let MessageResponse { taken, media_type, body, encoding, sent, .. } = &message.read;
+    let number = taken.number.map(|number| format!("#{number} ")).unwrap_or_default();
+    let encoding = encoding.as_ref().map(|encoding| format!("({media_type} in {encoding}) ")).unwrap_or_default();
+    screen.line(&printable(&format!("{sent}  {}  {number}{encoding}{body}", taken.origin)))
 }
 
 pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {

@@ -6,14 +6,17 @@ use std::time::Duration;
 use awc::http::{Method, StatusCode};
 use clap::Args;
 use gossip_cdn_model::NodeId;
-use serde_json::Value;
+use gossip_cdn_schema::map::Map;
+use gossip_cdn_schema::members::{MemberResponse, Members};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::address::NodeUrl;
 use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::health;
 use super::list::delete;
-use super::screen::{Screen, entries, is_watched, printable, table, text_of};
+use super::screen::{Screen, is_watched, printable, table};
 use super::{Connection, Outcome};
 
 /// How often `--watch` asks.
@@ -149,7 +152,7 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
             Ok(found) => {
                 reached = true;
                 let clear = if watch && is_watched() { CLEAR } else { "" };
-                screen.raw(&if json { format!("{found}\n") } else { format!("{clear}{}", rows(&found)) })?;
+                screen.raw(&if json { format!("{}\n", json!({ "members": found })) } else { format!("{clear}{}", rows(found)) })?;
             }
             // Keep watching, because the node may come back.
             Err(error @ CommandError::Unreachable(_)) if watch && reached => screen.note(&error.to_string()),
@@ -161,14 +164,24 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
     }
 }
 
-/// The membership list, with the name and the versions that each member has reported to the node.
-async fn named_members(client: &Client) -> Result<Value, CommandError> {
-    let (map, mut found): (Value, Value) = (client.json("/network").await?, client.json("/members").await?);
-    for member in found.get_mut("members").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
-        let report = entries(&map, "nodes").find(|node| node.get("id") == member.get("id")).unwrap_or(&Value::Null);
-        member.extend(["name", "version", "protocol"].map(|field| (field.to_owned(), report[field].clone())));
-    }
-    Ok(found)
+/// A member, with the name and the versions that it has reported to the node.
+#[derive(Debug, Default, Serialize)]
+struct NamedMember {
+    #[serde(flatten)]
+    member: MemberResponse,
+    name: Option<String>,
+    version: Option<String>,
+    protocol: Option<u32>,
+}
+
+async fn named_members(client: &Client) -> Result<Vec<NamedMember>, CommandError> {
+    let map: Map = client.json("/network").await?;
+    let known: Members = client.json("/members").await?;
+    let named = |member: MemberResponse| {
+        let report = map.node(&member.id).map(|node| node.report.clone()).unwrap_or_default();
+        NamedMember { member, name: report.name, version: report.version, protocol: report.protocol }
+    };
+    Ok(known.members.into_iter().map(named).collect())
 }
 
 pub(crate) async fn introduce(screen: &Screen, IntroduceArgs { other, connection }: IntroduceArgs) -> Outcome {
@@ -177,7 +190,7 @@ pub(crate) async fn introduce(screen: &Screen, IntroduceArgs { other, connection
 
 /// Makes the client's node call another node, now and until that answers.
 pub(crate) async fn call(screen: &Screen, client: &Client, other: &NodeUrl) -> Outcome {
-    let request = client.write(Method::POST, "/members").send_json(&serde_json::json!({ "address": other.to_string() }));
+    let request = client.write(Method::POST, "/members").send_json(&json!({ "address": other.to_string() }));
     screen.note(&match client.success(request).await?.status() {
         StatusCode::ACCEPTED => format!("{other} does not answer yet. The node will keep calling it, at least once a minute."),
         _ => format!("The node at {other} is a member now."),
@@ -201,21 +214,31 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
     delete(screen, &client, "/members", arguments.members.iter(), query).await
 }
 
-fn rows(found: &Value) -> String {
-    let fields = ["id", "name", "address", "state", "version", "protocol", "zone", "voter", "last_seen", "owner"];
-    let cell = |member: &Value, field: &str| match member[field].as_bool() {
-        Some(flag) => if flag { "yes" } else { "no" }.to_owned(),
-        None if member[field].is_null() => "-".to_owned(),
-        None if field == "address" && member["relays"].is_array() => format!("{} (through a relay)", text_of(member, field)),
-        None => text_of(member, field),
-    };
-    let mut members = Vec::from_iter(entries(found, "members"));
-    members.sort_by_key(|member| member["address"].as_str());
-    let mut rows = vec![fields.map(|field| field.to_uppercase().replace('_', " ")).to_vec()];
-    rows.extend(members.into_iter().map(|member| fields.map(|field| cell(member, field)).to_vec()));
+fn rows(mut found: Vec<NamedMember>) -> String {
+    found.sort_by(|one, other| one.member.address.cmp(&other.member.address));
+    let has_owners = found.iter().any(|named| named.member.owner.is_some());
+    let mut rows =
+        vec![["ID", "NAME", "ADDRESS", "STATE", "VERSION", "PROTOCOL", "ZONE", "VOTER", "LAST SEEN", "OWNER"].map(String::from).to_vec()];
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    for NamedMember { member, name, version, protocol } in found {
+        rows.push(vec![
+            member.id,
+            or_dash(name),
+            if member.relays.is_empty() { member.address } else { format!("{} (through a relay)", member.address) },
+            member.state.name().to_owned(),
+            or_dash(version),
+            or_dash(protocol.map(|protocol| protocol.to_string())),
+            or_dash(member.zone),
+            if member.voter { "yes" } else { "no" }.to_owned(),
+            or_dash(member.last_seen),
+            or_dash(member.owner),
+        ]);
+    }
     // Nodes of an open network have no owners.
-    if entries(found, "members").all(|member| member["owner"].is_null()) {
-        rows.iter_mut().for_each(|row| row.truncate(fields.len() - 1));
+    if !has_owners {
+        for row in &mut rows {
+            row.pop();
+        }
     }
     table(&rows)
 }
@@ -227,19 +250,17 @@ mod tests {
     #[test]
     fn a_status_is_shown_whatever_is_in_it() {
         let mut rows = Vec::new();
-        flatten("", &serde_json::json!({"id": "x", "disk": {"free": 3}, "peers": ["a"], "advertise": null}), &mut rows);
+        flatten("", &json!({"id": "x", "disk": {"free": 3}, "peers": ["a"], "advertise": null}), &mut rows);
         assert_eq!(table(&rows), "advertise  -\ndisk.free  3\nid         x\npeers      [\"a\"]\n");
     }
 
     #[test]
     fn members_are_listed_by_address() {
-        let member = |port: u16| {
-            format!(
-                r#"{{"id": "67e55044-10b1-826f-9247-bb680e5fe0c8", "address": "http://a:{port}", "state": "alive", "incarnation": 1, "last_seen": null}}"#
-            )
+        let member = |port: u16| NamedMember {
+            member: MemberResponse { address: format!("http://a:{port}"), ..Default::default() },
+            ..Default::default()
         };
-        let found: Value = serde_json::from_str(&format!(r#"{{"members": [{}, {}]}}"#, member(2), member(1))).unwrap();
-        let text = rows(&found);
+        let text = rows(vec![member(2), member(1)]);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[0].starts_with("ID") && lines[1].contains("http://a:1") && lines[2].contains("http://a:2"));
     }

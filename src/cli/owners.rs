@@ -9,14 +9,14 @@ use clap::Args;
 use gossip_cdn_model::NodeId;
 use gossip_cdn_model::admission::Invitation;
 use gossip_cdn_model::owner::{MAX_NAME, is_name};
-use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
+use gossip_cdn_schema::access::{AccessKeysResponse, KeyState};
+use gossip_cdn_schema::members::{InvitationResponse, KeyBackup, MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::status::Standing;
 use gossip_cdn_schema::time::Span;
-use serde_json::Value;
 
 use super::address::NodeUrl;
 use super::error::{CommandError, Tally};
-use super::screen::{Screen, entries, printable, table, text_of};
+use super::screen::{Screen, printable, table};
 use super::shares::is_local;
 use super::{Connection, Outcome};
 
@@ -110,15 +110,15 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     };
     let client = connection.admin().await?;
     let (known, standing): (Members, Standing) = (client.json("/members").await?, client.json("/status").await?);
-    let answer = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
-    let invitation = text_of(&answer, "invitation");
+    let answer: InvitationResponse = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    let invitation = printable(&answer.invitation);
     // `echo` is built into the shell, so the invitation does not appear in the process list.
     screen.line(&format!("echo {invitation} | gossip-cdn node --join -"))?;
     screen.note(&format!(
         "Run this command on {place} before {}; --data chooses the data folder. For a service or a container, set \
          GOSSIP_CDN_JOIN to the word after `echo` instead. A node that has joined stays a member until \
          you expel it. Anyone who has the invitation can join, so send it over a private channel.",
-        text_of(&answer, "until")
+        printable(&answer.until)
     ));
     if invitation.parse().is_ok_and(|parsed: Invitation| parsed.entrances.iter().all(|entrance| is_local(&entrance.address))) {
         screen.note(
@@ -143,7 +143,7 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
     for target in &expelled {
         nodes.extend(target.nodes(&known)?);
     }
-    let keys: Value = client.json("/-/keys").await?;
+    let keys: AccessKeysResponse = client.json("/-/keys").await?;
     let ends_keys = nodes.iter().any(|node| known.is_own(node) && node.state != MemberStatus::Expelled);
     screen.note(&consequences(&nodes, ends_keys.then_some(&keys)));
     if !yes && !screen.confirm("Expel?") {
@@ -176,7 +176,7 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
 }
 
 /// What the expulsion of these nodes does. `keys` are the issued keys, if it invalidates them.
-fn consequences(nodes: &[&MemberResponse], keys: Option<&Value>) -> String {
+fn consequences(nodes: &[&MemberResponse], keys: Option<&AccessKeysResponse>) -> String {
     let row = |id: &str, label: &str| vec![String::new(), printable(id), printable(label)];
     let mut text = format!(
         "these nodes will be expelled for good. Their invitations and the shared links that they signed will stop working, but \
@@ -184,9 +184,7 @@ fn consequences(nodes: &[&MemberResponse], keys: Option<&Value>) -> String {
         table(&Vec::from_iter(nodes.iter().map(|node| row(&node.id, &node.address))))
     );
     if let Some(keys) = keys {
-        let valid = Vec::from_iter(
-            entries(keys, "keys").filter(|key| key["state"] == "valid").map(|key| row(&text_of(key, "id"), &text_of(key, "name"))),
-        );
+        let valid = Vec::from_iter(keys.keys.iter().filter(|key| key.state == KeyState::Valid).map(|key| row(&key.id, &key.name)));
         if !valid.is_empty() {
             text += &format!("Your nodes know the secrets of your access keys, so these keys will stop working:\n{}", table(&valid));
         }
@@ -202,7 +200,8 @@ fn consequences(nodes: &[&MemberResponse], keys: Option<&Value>) -> String {
 
 pub(crate) async fn back_up(screen: &Screen, connection: Connection) -> Outcome {
     let client = connection.admin().await?;
-    screen.line(&text_of(&client.change(Method::POST, "/key/backup").await?, "key"))?;
+    let KeyBackup { key } = client.change(Method::POST, "/key/backup").await?;
+    screen.line(&printable(&key))?;
     // The export matters most when the node's disk is failing, so it does not depend on a write there.
     if let Err(error) = client.success(client.write(Method::POST, "/key/backup/confirm").send()).await {
         screen.note(&format!("The key is complete, but the node could not record its export, and will remind you again: {error}"));

@@ -6,13 +6,13 @@ use awc::http::Method;
 use clap::Args;
 use gossip_cdn_model::layout::CopyCount;
 use gossip_cdn_schema::members::Members;
+use gossip_cdn_schema::placement::{CapacityResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
-use serde_json::Value;
 
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
-use super::screen::{Screen, bytes, entries, text_of};
+use super::screen::{Screen, Verbatim, bytes, printable};
 use super::{Connection, Outcome};
 
 /// How often to ask the node for its progress.
@@ -56,19 +56,15 @@ fn setting(text: &str) -> Result<(&'static str, Option<String>), String> {
     }
 }
 
-async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Value, CommandError> {
+async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Verbatim<PlacementResponse>, CommandError> {
     client.change(Method::POST, &with_query("/-/placement", query)).await
-}
-
-fn number(value: &Value, name: &str) -> u64 {
-    value[name].as_u64().unwrap_or_default()
 }
 
 pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, json, connection }: SettingsArgs) -> Outcome {
     let client = connection.admin().await?;
     let shown = if changes.is_empty() { client.json("/-/placement").await? } else { change(&client, &changes).await? };
-    let away = humantime::format_duration(Duration::from_secs(number(&shown, "away")));
-    screen.line(&if json { shown.to_string() } else { format!("copies={}\naway={away}", text_of(&shown, "copies")) })?;
+    let away = humantime::format_duration(Duration::from_secs(shown.read.away.into()));
+    screen.line(&if json { shown.json.to_string() } else { format!("copies={}\naway={away}", printable(&shown.read.copies)) })?;
     Ok(Tally::default())
 }
 
@@ -77,29 +73,30 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
     if !undo && !force {
         check_uploads(&client.json("/-/placement").await?)?;
     }
-    let mut shown = change(&client, &[("drain", Some((!undo).to_string()))]).await?;
+    let mut shown = change(&client, &[("drain", Some((!undo).to_string()))]).await?.read;
     if undo {
         return Ok(Tally::default());
     }
-    let (mut asked, mut told) = (0, number(&shown, "kept"));
-    while number(&shown, "kept") > 0 {
+    let mut asked = 0;
+    let mut told = shown.kept;
+    while shown.kept > 0 {
         if let Some(why) = obstacle(&shown) {
             return Err(CommandError::Failed(format!("the drain cannot finish: {why}")));
         }
         asked += 1;
         if asked % TOLD_EVERY == 0 {
-            let kept = number(&shown, "kept");
+            let kept = shown.kept;
             let why = if std::mem::replace(&mut told, kept) == kept { delays(&shown) } else { String::new() };
-            screen.note(&format!("{} ({}) left to move{why}", counted(kept, "file"), bytes(number(&shown, "kept_bytes"))));
+            screen.note(&format!("{} ({}) left to move{why}", counted(kept, "file"), bytes(shown.kept_bytes)));
         }
         tokio::time::sleep(ASK).await;
         shown = client.json("/-/placement").await?;
     }
-    if let damaged @ 1.. = number(&shown, "damaged") {
+    if let damaged @ 1.. = shown.damaged {
         return Err(CommandError::Failed(format!(
             "{} could not be moved: the copy on this node is damaged, and no live node has another. Start the nodes that are down, \
              or upload or delete the files that `gossip-cdn ls --lost` and `gossip-cdn ls --at-risk` list",
-            counted(damaged, "file")
+            counted(damaged as u64, "file")
         )));
     }
     match unfinished(&shown) {
@@ -117,15 +114,15 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
 }
 
 /// Describes the unfinished multipart uploads of the node, if it has any.
-fn unfinished(shown: &Value) -> Option<String> {
-    let count = number(shown, "unfinished_uploads");
-    (count > 0).then(|| format!("{} ({})", counted(count, "unfinished multipart upload"), bytes(number(shown, "unfinished_bytes"))))
+fn unfinished(shown: &PlacementResponse) -> Option<String> {
+    let count = shown.unfinished_uploads as u64;
+    (count > 0).then(|| format!("{} ({})", counted(count, "unfinished multipart upload"), bytes(shown.unfinished_bytes)))
 }
 
 /// Fails if a drain would end multipart uploads.
-fn check_uploads(shown: &Value) -> Result<(), CommandError> {
+fn check_uploads(shown: &PlacementResponse) -> Result<(), CommandError> {
     let Some(uploads) = unfinished(shown) else { return Ok(()) };
-    let undo = if shown["draining"] == true { "run `gossip-cdn member drain --undo` and " } else { "" };
+    let undo = if shown.draining { "run `gossip-cdn member drain --undo` and " } else { "" };
     Err(CommandError::Failed(format!(
         "this node holds the parts of {uploads}, which a drain would lose: {undo}let their clients complete or abort them, or give \
          them up with --force"
@@ -133,11 +130,11 @@ fn check_uploads(shown: &Value) -> Result<(), CommandError> {
 }
 
 /// Why a drain cannot end without an operator.
-fn obstacle(shown: &Value) -> Option<String> {
-    let Some(copies) = text_of(shown, "copies").parse::<u64>().ok().filter(|_| shown["draining"] == true) else {
+fn obstacle(shown: &PlacementResponse) -> Option<String> {
+    let Some(copies) = shown.copies.parse::<usize>().ok().filter(|_| shown.draining) else {
         return Some("it was cancelled, or the replication factor was changed to copies=all".into());
     };
-    let most = number(shown, "copies_elsewhere");
+    let most = shown.copies_elsewhere;
     let fewer = if most > 0 { format!(", or run `gossip-cdn data settings copies={most}`") } else { String::new() };
     (most < copies).then(|| {
         format!(
@@ -148,11 +145,11 @@ fn obstacle(shown: &Value) -> Option<String> {
 }
 
 /// The nodes for which a drain may be waiting.
-fn delays(shown: &Value) -> String {
-    let delay = |node: &Value| match text_of(node, "address") {
-        address if node["live"] == false => Some(format!("; {address} is offline: start it, or `gossip-cdn member forget` it")),
-        address if number(node, "room") < number(shown, "kept_bytes") => Some(format!("; {address} may be too full: add space")),
+fn delays(shown: &PlacementResponse) -> String {
+    let delay = |node: &CapacityResponse| match printable(&node.address) {
+        address if !node.live => Some(format!("; {address} is offline: start it, or `gossip-cdn member forget` it")),
+        address if node.room < shown.kept_bytes => Some(format!("; {address} may be too full: add space")),
         _ => None,
     };
-    entries(shown, "nodes").filter(|node| number(node, "space") > 0).filter_map(delay).collect()
+    shown.nodes.iter().filter(|node| node.space > 0).filter_map(delay).collect()
 }

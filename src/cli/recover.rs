@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
+use gossip_cdn_schema::members::{AbsentVoter, RecoveryResponse};
 use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
-use serde_json::Value;
 
 use super::client::{Client, collect, explain};
 use super::error::{CommandError, Tally};
 use super::health::{self, Listing};
-use super::screen::{Screen, entries, text_of};
+use super::screen::{Screen, printable};
 use super::{Connection, Outcome};
 
 /// How long a node may take to recover. It first fetches the records of every survivor.
@@ -34,7 +34,7 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
     let client = connection.admin().await?;
     let mut patient = client.clone();
     patient.time_limit = RECOVERING;
-    let answer = patient.change(Method::POST, &format!("/-/recover?confirm={yes}")).await?;
+    let answer: RecoveryResponse = patient.change(Method::POST, &format!("/-/recover?confirm={yes}")).await?;
     screen.note(&risk(&answer));
     if !yes {
         return Err(CommandError::Usage(
@@ -44,7 +44,10 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
         ));
     }
     await_majority(&client).await?;
-    screen.note(&format!("recovered: the live nodes use the new history {}, and accept writes again", text_of(&answer, "history")));
+    screen.note(&format!(
+        "recovered: the live nodes use the new history {}, and accept writes again",
+        printable(&answer.history.unwrap_or_default())
+    ));
     if health::print(screen, &client, Listing::Lost, false).await? == 0 {
         screen.note("every blob and object that the live nodes know has its content");
     }
@@ -52,16 +55,16 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
 }
 
 /// Names the absent voters, and says what a recovery without them can cost.
-fn risk(answer: &Value) -> String {
-    if answer["voters"] == 0 {
+fn risk(answer: &RecoveryResponse) -> String {
+    if answer.voters == 0 {
         return "this node belongs to no history. A recovery creates one, with the live nodes as its voters".into();
     }
-    let line = |voter: &Value| format!("  {}  {}\n", text_of(voter, "id"), text_of(voter, "address"));
+    let line = |voter: &AbsentVoter| format!("  {}  {}\n", printable(&voter.id), printable(voter.address.as_deref().unwrap_or_default()));
     format!(
         "a majority of the {} voting nodes does not answer. These voters are absent:\n{}Writes that only they know may be lost, even if \
          they were acknowledged. An absent voter that is only cut off may go on answering requests until it hears of the recovery.",
-        text_of(answer, "voters"),
-        String::from_iter(entries(answer, "absent").map(line))
+        answer.voters,
+        String::from_iter(answer.absent.iter().map(line))
     )
 }
 

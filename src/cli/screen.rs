@@ -9,6 +9,8 @@ use std::time::Duration;
 
 pub(crate) use gossip_cdn_client::client::printable;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::error::CommandError;
@@ -81,28 +83,30 @@ pub(crate) fn is_watched() -> bool {
     io::stdout().is_terminal()
 }
 
-/// A field of a node's answer, for people; empty if it is null or missing.
-pub(crate) fn text_of(value: &Value, field: &str) -> String {
-    match &value[field] {
-        Value::Null => String::new(),
-        Value::String(text) => printable(text),
-        other @ (Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_)) => printable(&other.to_string()),
+/// A node's answer as the schema reads it, and as it came. `--json` prints the latter, so that it also has the fields
+/// that only a newer node knows.
+#[derive(Debug)]
+pub(crate) struct Verbatim<T> {
+    pub(crate) read: T,
+    pub(crate) json: Value,
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for Verbatim<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let json = Value::deserialize(deserializer)?;
+        let read = T::deserialize(&json).map_err(D::Error::custom)?;
+        Ok(Self { read, json })
     }
 }
 
-/// The entries of a list in a node's answer.
-pub(crate) fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    value[field].as_array().into_iter().flatten()
-}
-
-/// Rows with their columns aligned; the last column is not padded.
+/// Rows with their columns aligned; the last column is not padded. Control characters are replaced.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut text = String::new();
     for row in rows {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}")).collect();
+        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &width)| format!("{:width$}", printable(cell))).collect();
         text.push_str(cells.join("  ").trim_end());
         text.push('\n');
     }
@@ -129,5 +133,14 @@ mod tests {
         let rows = [["a", "bb"], ["ccc", ""]].map(|row| row.map(String::from).to_vec());
         assert_eq!(table(&rows), "a    bb\nccc\n");
         assert_eq!(table(&[]), "");
+        assert_eq!(table(&[vec!["a\n".into()]]), "a\u{fffd}\n");
+    }
+
+    #[test]
+    fn an_answer_keeps_the_fields_that_the_schema_does_not_know() {
+        let read = serde_json::from_str::<Verbatim<gossip_cdn_schema::access::AdminKeyResponse>>;
+        let answer = read(r#"{"file": "a", "later": 1}"#).unwrap();
+        assert_eq!((answer.read.file.as_str(), answer.json.to_string().as_str()), ("a", r#"{"file":"a","later":1}"#));
+        assert!(read(r#"{"later": 1}"#).unwrap_err().to_string().contains("missing field `file`"));
     }
 }

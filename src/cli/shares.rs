@@ -7,6 +7,7 @@ use awc::http::{Method, Uri};
 use clap::Args;
 use gossip_cdn_model::BlobId;
 use gossip_cdn_model::grant::link::SignedLink;
+use gossip_cdn_schema::access::ShareResponse;
 use gossip_cdn_schema::keys;
 use gossip_cdn_schema::time::Span;
 use percent_encoding::percent_decode_str;
@@ -15,7 +16,7 @@ use super::address::{BlobRef, share_token, split_link};
 use super::bucket::KeyRef;
 use super::client::{Client, with_query};
 use super::error::Tally;
-use super::screen::{Screen, entries, text_of};
+use super::screen::{Screen, printable};
 use super::{Connection, Outcome};
 
 /// Arguments of `share`.
@@ -75,17 +76,17 @@ pub(crate) async fn share(screen: &Screen, ShareArgs { target, span, connection 
     };
     query.push(("seconds", Some(span.0.as_secs().to_string())));
     let client = connection.client().await?;
-    let answer = client.change(Method::POST, &with_query("/shares", &query)).await?;
-    let link = for_others(text_of(&answer, "url"), &text_of(&answer, "node"));
+    let answer: ShareResponse = client.change(Method::POST, &with_query("/shares", &query)).await?;
+    let link = for_others(printable(&answer.url), &printable(&answer.node));
     screen.line(&link)?;
-    screen.note(&format!("The link opens without a key until {}. To revoke it: gossip-cdn unshare LINK", text_of(&answer, "until")));
+    screen.note(&format!("The link opens without a key until {}. To revoke it: gossip-cdn unshare LINK", printable(&answer.until)));
     if is_empty_folder(&client, &target).await {
         screen.note("The folder has no files, so the link shows nothing yet. If you expected some, check its name with `bucket ls`.");
     }
     if is_local(&link) {
         screen.note("The link has a loopback address, so it works only on this machine. Start the node with --public-url to change that.");
     }
-    if answer["private"] == false {
+    if !answer.private {
         screen.note("What you shared is public anyway: anyone can open the link without its query string, even after it expires.");
     }
     Ok(Tally::default())
@@ -94,8 +95,8 @@ pub(crate) async fn share(screen: &Screen, ShareArgs { target, span, connection 
 /// Whether `target` is a folder without files. False if it cannot be listed, because its link is valid either way.
 async fn is_empty_folder(client: &Client, target: &Target) -> bool {
     let Target::InBucket(folder) = target else { return false };
-    let is_empty = |page: &_| entries(page, "objects").chain(entries(page, "folders")).next().is_none();
-    keys::is_folder(&folder.key) && matches!(folder.pages(false).next(client).await, Ok(Some(page)) if is_empty(&page))
+    keys::is_folder(&folder.key)
+        && matches!(folder.pages(false).next(client).await, Ok(Some(page)) if page.read.objects.is_empty() && page.read.folders.is_empty())
 }
 
 pub(crate) async fn unshare(screen: &Screen, UnshareArgs { token, connection }: UnshareArgs) -> Outcome {

@@ -25,9 +25,10 @@ use futures_util::StreamExt;
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::{clock, tls};
+use gossip_cdn_schema::access::{CallerKind, CallerResponse};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::address::{BlobName, BlobRef, NodeUrl};
 use super::connector::{self, Pin};
@@ -152,7 +153,7 @@ impl Client {
 
     /// Whether the node is locked. Call it after a request has succeeded for which a locked node requires a key.
     pub async fn is_locked(&self) -> Result<bool, Error> {
-        Ok(self.key.is_some() && self.json::<Value>("/-/whoami").await?["kind"] != "open")
+        Ok(self.key.is_some() && self.json::<CallerResponse>("/-/whoami").await?.kind != CallerKind::Open)
     }
 
     /// A client that reads the blob: at the node in its link, or else at this client's.
@@ -231,7 +232,7 @@ impl Client {
         }
         let body = collect(response).await.unwrap_or_default();
         // A proxy also answers reads with 504, but not with a problem in JSON.
-        if status == StatusCode::GATEWAY_TIMEOUT && serde_json::from_slice::<Value>(&body).is_ok_and(|problem| problem["status"] == 504) {
+        if status == StatusCode::GATEWAY_TIMEOUT && Problem::of(&body).status == Some(504) {
             return Error::Undecided(format!(
                 "{} could not confirm the change in time, and it may still take effect; check the result before you rely on it, and \
                  see `gossip-cdn doctor` for the cause",
@@ -281,7 +282,7 @@ impl Client {
     }
 
     /// Like [`Self::perform`], and returns the JSON of the response.
-    pub async fn change(&self, method: Method, path: &str) -> Result<Value, Error> {
+    pub async fn change<T: DeserializeOwned>(&self, method: Method, path: &str) -> Result<T, Error> {
         self.parse(&collect(self.perform(method, path).await?).await?)
     }
 
@@ -341,11 +342,25 @@ pub async fn collect(mut response: ClientResponse) -> Result<Bytes, Error> {
     Ok(body.freeze())
 }
 
+/// The body of an error (RFC 9457).
+#[derive(Default, Deserialize)]
+struct Problem {
+    status: Option<u16>,
+    title: Option<String>,
+    detail: Option<String>,
+}
+
+impl Problem {
+    /// A proxy's error page, or any other body, has none of the fields.
+    fn of(body: &[u8]) -> Self {
+        serde_json::from_slice(body).unwrap_or_default()
+    }
+}
+
 /// The text of the problem in the body, or the bare status if there is none.
 pub fn explain(status: StatusCode, body: &[u8]) -> String {
-    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
-    let said = problem["detail"].as_str().or(problem["title"].as_str());
-    said.map_or_else(|| format!("the node answered {status}"), printable)
+    let Problem { detail, title, .. } = Problem::of(body);
+    detail.or(title).map_or_else(|| format!("the node answered {status}"), |text| printable(&text))
 }
 
 /// How long a busy node asks us to wait, if this answer says so.
@@ -387,7 +402,7 @@ mod tests {
 
     #[actix_web::test]
     async fn what_is_no_node_is_named() {
-        let error = Client::new("http://a:1".parse().unwrap()).parse::<Value>(b"<html>").unwrap_err();
+        let error = Client::new("http://a:1".parse().unwrap()).parse::<CallerResponse>(b"<html>").unwrap_err();
         assert!(error.to_string().contains("is it a Gossip CDN node?"));
         assert!(matches!(error, Error::Failed(_)));
     }

@@ -86,8 +86,8 @@ fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> AcceptedMes
         id: id.to_string(),
         origin: id.origin.to_string(),
         sequence: id.sequence,
-        channel: channel_name(id.channel),
-        status: if delivered { "delivered" } else { "pending" },
+        channel: channel_name(id.channel).to_owned(),
+        status: if delivered { "delivered" } else { "pending" }.to_owned(),
         slot: order.map(|order| order.slot),
         number: order.map(|order| order.number),
     }
@@ -97,7 +97,7 @@ fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> AcceptedMes
 pub fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageResponse {
     let (body, encoding) = match message.body {
         Body::Text(text) => (text, None),
-        Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64")),
+        Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64".to_owned())),
     };
     MessageResponse {
         taken: accepted(message.id, place.is_some(), place.and_then(|place| place.order)),

@@ -106,8 +106,7 @@ pub(crate) fn register(registry: &mut Registry, CacheResponse { bytes, items, or
         |count: fn(&OriginResponse) -> u64| Samples::Counters(origins.iter().map(|(name, origin)| (site(name), count(origin))).collect());
     let mut requests = BTreeMap::new();
     for (name, origin) in origins {
-        requests
-            .extend(origin.requests.iter().map(|(result, count)| ([site(name), vec![("result", (*result).to_owned())]].concat(), *count)));
+        requests.extend(origin.requests.iter().map(|(result, count)| ([site(name), vec![("result", result.clone())]].concat(), *count)));
     }
     registry.register("http_cache_requests", "Requests of clients under the name of an origin, by result", Samples::Counters(requests));
     registry.register("origin_requests", "Requests sent to an origin", by_site(|origin| origin.origin_requests));

@@ -20,7 +20,7 @@ pub struct AccessKeyRequest {
 }
 
 /// An issued access key.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AccessKeyResponse {
     /// The key's id, which S3 clients call the access key id.
     pub id: String,
@@ -39,26 +39,63 @@ pub struct AccessKeyResponse {
     pub used: Option<u64>,
     /// The id of the node that issued the key.
     pub issuer: String,
-    /// `valid`, `expired`, or `exposed` if a node that knew the secret was expelled.
-    pub state: &'static str,
+    /// Whether the key works.
+    pub state: KeyState,
+}
+
+/// Whether an issued access key works.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyState {
+    /// It does.
+    Valid,
+    /// Its time is over.
+    Expired,
+    /// A node that knew the secret was expelled.
+    Exposed,
+}
+
+impl KeyState {
+    /// Its name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Valid => "valid",
+            Self::Expired => "expired",
+            Self::Exposed => "exposed",
+        }
+    }
 }
 
 /// The issued access keys that have not been revoked.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AccessKeysResponse {
     /// The keys, sorted by name.
     pub keys: Vec<AccessKeyResponse>,
 }
 
 /// The key with which the request was sent.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct CallerResponse {
-    /// `admin`, `root` or `issued`; or `open` if the node needs no key.
-    pub kind: &'static str,
+    /// The kind of key.
+    pub kind: CallerKind,
     /// The key's id, or null on an open node.
     pub id: Option<String>,
     /// The key's permissions.
     pub may: Vec<String>,
+}
+
+/// The kind of key with which a request was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum CallerKind {
+    /// The node's admin key.
+    Admin,
+    /// The root key.
+    Root,
+    /// An issued key.
+    Issued,
+    /// None, because the node needs no key.
+    Open,
 }
 
 /// The key of a session. It is sent like any other key.
@@ -73,7 +110,7 @@ pub struct SessionResponse {
 }
 
 /// A shared link.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ShareResponse {
     /// The link, under the node's public URL if it has one, or else under the address that the client used. Its path
     /// and query work on every node of the same owner.
@@ -88,7 +125,7 @@ pub struct ShareResponse {
 }
 
 /// The location of the admin key.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AdminKeyResponse {
     /// The absolute path of the file that holds the key.
     pub file: String,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_model::{BlobId, Payload, Stamp, Version, VersionId, WallTime};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::headers::etag_of;
@@ -11,48 +11,48 @@ use crate::links::link_of;
 use crate::time::rfc3339;
 
 /// The metadata of a blob.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct BlobResponse {
     /// The blob's GUID.
     pub id: String,
     /// The blob's URL on this node.
     pub url: String,
     /// The id of the current version.
-    version: String,
+    pub version: String,
     /// The ETag of the current version. For a deleted blob, this and the other content fields are absent.
     #[serde(skip_serializing_if = "Option::is_none")]
-    etag: Option<String>,
+    pub etag: Option<String>,
     /// The size in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
     /// The media type.
     #[serde(skip_serializing_if = "Option::is_none")]
-    media_type: Option<String>,
+    pub media_type: Option<String>,
     /// The file name, or null if the blob has none.
-    file_name: Option<String>,
+    pub file_name: Option<String>,
     /// The bucket's name, if the blob is an object in a bucket.
     #[serde(skip_serializing_if = "Option::is_none")]
-    bucket: Option<String>,
+    pub bucket: Option<String>,
     /// The object's key. The object with the empty key stores the bucket's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
+    pub key: Option<String>,
     /// The BLAKE3 hash of the content, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    blake3: Option<String>,
+    pub blake3: Option<String>,
     /// The SHA-256 hash of the content, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    sha256: Option<String>,
+    pub sha256: Option<String>,
     /// When the current version was written.
     pub created: String,
     /// True if the blob is deleted; otherwise absent.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    deleted: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
     /// True if the blob has concurrent versions; otherwise absent.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    conflict: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub conflict: bool,
     /// True if everybody may read this blob even on a locked node; otherwise absent.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    public: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub public: bool,
     /// When `url` expires. Present only if `url` is a shared link, as it is after the upload of a private blob.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
@@ -62,7 +62,7 @@ pub struct BlobResponse {
 }
 
 /// A page of blobs.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Page {
     /// The blobs.
     pub blobs: Vec<BlobResponse>,
@@ -71,7 +71,7 @@ pub struct Page {
 }
 
 /// The current version of a blob and any versions that conflict with it.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Versions {
     /// The blob's GUID.
     pub id: String,
@@ -91,7 +91,7 @@ pub struct Versions {
 }
 
 /// A version of a blob that no later write has replaced.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct LiveVersion {
     /// The version id.
     pub version: String,
@@ -127,7 +127,7 @@ pub struct LiveVersion {
 }
 
 /// The nodes that durably store the current version of a blob.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct HoldersResponse {
     /// The blob's GUID.
     pub id: String,
@@ -144,7 +144,7 @@ pub struct HoldersResponse {
 }
 
 /// A node that stores a blob's content.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Holder {
     /// The node id.
     pub id: String,

@@ -13,8 +13,18 @@ pub enum Consistency {
     Eventual,
 }
 
+impl Consistency {
+    /// Its name in JSON and in queries.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Strong => "strong",
+            Self::Eventual => "eventual",
+        }
+    }
+}
+
 /// A bucket.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct BucketResponse {
     /// The bucket's name.
     pub name: String,
@@ -45,8 +55,15 @@ pub struct BucketResponse {
     pub usage: Option<BucketUsageResponse>,
 }
 
+impl BucketResponse {
+    /// Whether everybody may read under a prefix.
+    pub fn is_public(&self, prefix: &str) -> bool {
+        self.public || self.public_prefixes.iter().any(|public| prefix.starts_with(public))
+    }
+}
+
 /// What a bucket holds according to this node, and what it may hold.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct BucketUsageResponse {
     /// The number of objects.
     pub objects: u64,
@@ -61,7 +78,7 @@ pub struct BucketUsageResponse {
 }
 
 /// A page of buckets.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct BucketsResponse {
     /// The buckets, sorted by name.
     pub buckets: Vec<BucketResponse>,
@@ -70,7 +87,7 @@ pub struct BucketsResponse {
 }
 
 /// What one step of a restore has done.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RestoreResponse {
     /// How many objects have their earlier content again.
     pub restored: u64,
@@ -81,7 +98,7 @@ pub struct RestoreResponse {
 }
 
 /// A page of the versions in a bucket.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ObjectVersionsResponse {
     /// The versions and delete markers, sorted by key. The newest of each key comes first.
     pub versions: Vec<ObjectVersionResponse>,
@@ -92,7 +109,7 @@ pub struct ObjectVersionsResponse {
 }
 
 /// A version of an object, or a delete marker.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ObjectVersionResponse {
     /// The GUID under which this version can be read now; null for a delete marker.
     pub id: Option<String>,
@@ -109,7 +126,7 @@ pub struct ObjectVersionResponse {
 }
 
 /// A page of keys.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct KeysResponse {
     /// The bucket that was listed.
     pub bucket: BucketResponse,
@@ -122,7 +139,7 @@ pub struct KeysResponse {
 }
 
 /// An object in a list.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ObjectResponse {
     /// The object's GUID.
     pub id: String,

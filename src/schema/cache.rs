@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// What the HTTP cache of a node holds, and what it has done since the node started.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct CacheResponse {
     /// The bytes on the disk.
     pub bytes: u64,
@@ -17,12 +17,12 @@ pub struct CacheResponse {
 }
 
 /// The counters for one host name.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct OriginResponse {
     /// The base URL of the origin.
     pub url: String,
     /// The requests of clients, by their result: `hit`, `stale`, `revalidated`, `miss`, `bypass` or `error`.
-    pub requests: BTreeMap<&'static str, u64>,
+    pub requests: BTreeMap<String, u64>,
     /// The share of those requests that this node answered from its own cache without asking, from 0 to 1.
     pub hit_rate: f64,
     /// The requests that this node sent to the origin, for clients and for other nodes.
@@ -32,7 +32,7 @@ pub struct OriginResponse {
 }
 
 /// The result of a purge. It is in force at the node that answers.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct PurgeResponse {
     /// How many nodes have the purge on their disks, including this one.
     pub confirmed: usize,

@@ -36,7 +36,7 @@ pub struct FileCounts {
 }
 
 /// A page of the blobs and objects that lack copies.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AtRiskPage {
     /// The blobs and objects, each with its number of copies.
     pub blobs: Vec<BlobResponse>,

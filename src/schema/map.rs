@@ -2,15 +2,16 @@
 //! (discovery servers) use the same format.
 
 use gossip_cdn_model::{Member, NodeId, WallTime};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::members::MemberStatus;
 use crate::readiness::Unreadiness;
 use crate::time::rfc3339;
 
 /// The members of the network and their recent gossip exchanges.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Map {
     /// The members, sorted by node id.
     pub nodes: Vec<NodeView>,
@@ -19,7 +20,7 @@ pub struct Map {
 }
 
 /// A member of the network.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct MemberView {
     /// The member's node id, a GUID.
     #[schema(example = "67e55044-10b1-826f-9247-bb680e5fe0c8")]
@@ -29,13 +30,12 @@ pub struct MemberView {
     pub address: String,
     /// The ids of the members that relay connections to this one, because it is behind NAT or a firewall. Absent if it
     /// needs no relay.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub relays: Vec<String>,
-    /// `alive`, `suspect`, `dead`, `left` or `forgotten`. A bootstrap node reports only `alive`, `dead` and `left`, and
-    /// considers a member dead after 15 seconds without contact.
-    #[schema(example = "alive")]
-    pub state: &'static str,
+    /// The member's state. A bootstrap node reports only `alive`, `dead` and `left`, and considers a member dead after 15
+    /// seconds without contact.
+    pub state: MemberStatus,
     /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
     pub incarnation: u64,
     /// The time of the last contact with the member (RFC 3339), or null if there has been none since startup.
@@ -43,13 +43,13 @@ pub struct MemberView {
 }
 
 /// A member and the status that it last reported.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct NodeView {
     /// The member.
     #[serde(flatten)]
     pub member: MemberView,
     /// True for the node that sent this response; otherwise absent.
-    #[serde(rename = "self", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, rename = "self", skip_serializing_if = "std::ops::Not::not")]
     pub is_self: bool,
     /// The status that the member last reported.
     #[serde(flatten)]
@@ -57,7 +57,7 @@ pub struct NodeView {
 }
 
 /// The status that a member reports about itself. All fields are null until its first report.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Report {
     /// The member's name. A bootstrap node does not know it.
     pub name: Option<String>,
@@ -86,7 +86,7 @@ pub struct Report {
 }
 
 /// A gossip exchange between two nodes.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Exchange {
     /// The id of the node that started or reported the exchange.
     pub from: String,
@@ -96,6 +96,13 @@ pub struct Exchange {
     pub last_seen: String,
 }
 
+impl Map {
+    /// The member with that id.
+    pub fn node(&self, id: &str) -> Option<&NodeView> {
+        self.nodes.iter().find(|node| node.member.id == id)
+    }
+}
+
 impl MemberView {
     /// A member that was last heard at that time.
     pub fn new(member: &Member, last_seen: Option<WallTime>) -> Self {
@@ -103,7 +110,7 @@ impl MemberView {
             id: member.id.to_string(),
             address: member.address.clone(),
             relays: member.relays().iter().map(ToString::to_string).collect(),
-            state: member.shown_state(),
+            state: member.into(),
             incarnation: member.incarnation,
             last_seen: last_seen.map(rfc3339),
         }

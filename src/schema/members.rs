@@ -60,6 +60,20 @@ pub enum MemberStatus {
     Expelled,
 }
 
+impl MemberStatus {
+    /// Its name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Alive => "alive",
+            Self::Suspect => "suspect",
+            Self::Dead => "dead",
+            Self::Left => "left",
+            Self::Forgotten => "forgotten",
+            Self::Expelled => "expelled",
+        }
+    }
+}
+
 impl From<&Member> for MemberStatus {
     fn from(member: &Member) -> Self {
         match member.state {
@@ -74,7 +88,6 @@ impl From<&Member> for MemberStatus {
 }
 
 /// A member of the network.
-// The command line reads this type, so a field that may be absent needs a default.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct MemberResponse {
     /// The member's node id.
@@ -125,7 +138,7 @@ pub struct Introduction {
 }
 
 /// The result of a recovery from a lost majority, or of the check before it.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RecoveryResponse {
     /// The number of voters before the recovery, or 0 if the node had no history.
     pub voters: usize,
@@ -136,7 +149,7 @@ pub struct RecoveryResponse {
 }
 
 /// A voting node that is not known to be alive.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AbsentVoter {
     /// The node id.
     pub id: String,
@@ -145,7 +158,7 @@ pub struct AbsentVoter {
 }
 
 /// An invitation to a closed network.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct InvitationResponse {
     /// The secret invitation code. Use it on the new node: `echo INVITATION | gossip-cdn node --join -`.
     pub invitation: String,
@@ -156,7 +169,7 @@ pub struct InvitationResponse {
 }
 
 /// A backup of an owner's secret key.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct KeyBackup {
     /// The backup. To restore the key, save it in a file and pass that to `--join`. It never expires, so keep it secret.
     pub key: String,

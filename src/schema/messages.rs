@@ -1,10 +1,10 @@
 //! Response types of the message API (`/messages`).
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The id and delivery status of a message.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AcceptedMessage {
     /// The message id.
     pub id: String,
@@ -13,9 +13,9 @@ pub struct AcceptedMessage {
     /// The message's sequence number, counted per origin node and channel.
     pub sequence: u64,
     /// `causal` or `ordered`.
-    pub channel: &'static str,
+    pub channel: String,
     /// `pending` or `delivered`.
-    pub status: &'static str,
+    pub status: String,
     /// The consensus log position of the batch that contains the message. Set only for a delivered ordered message.
     pub slot: Option<u64>,
     /// The message's position in the total order, which is the same on every node. Set only for a delivered ordered
@@ -24,7 +24,7 @@ pub struct AcceptedMessage {
 }
 
 /// A message and its metadata.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct MessageResponse {
     /// The message's id and delivery status.
     #[serde(flatten)]
@@ -35,7 +35,7 @@ pub struct MessageResponse {
     pub body: String,
     /// `base64` if the body is binary; otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub encoding: Option<&'static str>,
+    pub encoding: Option<String>,
     /// When the origin node accepted the message, according to that node's clock.
     pub sent: String,
     /// When this node delivered the message, according to this node's clock.
@@ -47,7 +47,7 @@ pub struct MessageResponse {
 }
 
 /// A page of messages.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct HistoryPage {
     /// The messages. Delivered messages are in this node's delivery order, and pending messages are sorted by id.
     pub messages: Vec<MessageResponse>,

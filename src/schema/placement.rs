@@ -1,10 +1,10 @@
 //! Response types of `/-/placement`, which reports replication settings and storage usage.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The replication settings and storage usage, as seen by this node. A payload is the content of a blob.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct PlacementResponse {
     /// The replication factor: the number of nodes that store each payload, or `all`.
     pub copies: String,
@@ -42,7 +42,7 @@ pub struct PlacementResponse {
 }
 
 /// A node's usage of its external object store.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ObjectStoreResponse {
     /// The total size of the payloads in the object store, in bytes.
     pub bytes: u64,
@@ -58,7 +58,7 @@ pub struct ObjectStoreResponse {
 }
 
 /// The storage capacity of a node.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct CapacityResponse {
     /// The node id.
     pub id: String,

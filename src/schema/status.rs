@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_model::Reachability;
 use gossip_cdn_model::admission::NotAdmitted;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -10,7 +11,7 @@ use crate::cache::CacheResponse;
 use crate::readiness::Unreadiness;
 
 /// The status of a node.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct StatusResponse {
     /// The node id.
     pub id: String,
@@ -25,16 +26,15 @@ pub struct StatusResponse {
     pub standing: Standing,
     /// Why `/readyz` fails, or null if the node is ready.
     pub unready: Option<Unreadiness>,
-    /// Whether other members can connect to this node: `direct`, `relayed` (some need a relay), `unreachable`,
-    /// `checking`, or `unknown` (no member has called yet).
-    pub reachability: &'static str,
+    /// Whether other members can connect to this node.
+    pub reachability: ReachabilityStatus,
     /// The ids of the live members that cannot connect to this node at its address.
     pub blocked_callers: Vec<String>,
     /// The addresses of members without relays that have called in the last two minutes, and to which this node cannot
     /// connect.
     pub uncallable: Vec<String>,
     /// The node's software version.
-    pub version: &'static str,
+    pub version: String,
     /// The version of the protocol between nodes that this node uses.
     pub protocol: u32,
     /// The ids of the members that this node cannot talk to because of their protocol version, with that version.
@@ -89,7 +89,7 @@ pub struct StatusResponse {
     /// Protocol counters since the node started.
     pub counters: BTreeMap<String, u64>,
     /// Counters for payload transfers from other nodes since the node started.
-    pub transfers: BTreeMap<&'static str, u64>,
+    pub transfers: BTreeMap<String, u64>,
     /// Counts of corrupted data found on this node.
     pub damage: Damage,
     /// The progress or result of the latest scrub (integrity check).
@@ -120,6 +120,35 @@ pub struct Standing {
     pub owner_key_exported: Option<String>,
 }
 
+/// Whether other members can connect to a node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ReachabilityStatus {
+    /// No member has called yet.
+    #[default]
+    Unknown,
+    /// The node is finding out.
+    Checking,
+    /// Members connect to its address.
+    Direct,
+    /// Some members need a relay.
+    Relayed,
+    /// No member can connect, not even through a relay.
+    Unreachable,
+}
+
+impl From<Reachability> for ReachabilityStatus {
+    fn from(reachability: Reachability) -> Self {
+        match reachability {
+            Reachability::Unknown => Self::Unknown,
+            Reachability::Checking => Self::Checking,
+            Reachability::Direct => Self::Direct,
+            Reachability::Relayed => Self::Relayed,
+            Reachability::Unreachable => Self::Unreachable,
+        }
+    }
+}
+
 /// Why another node has rejected this one, in that node's words.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct RefusalReason(pub String);
@@ -133,7 +162,7 @@ impl RefusalReason {
 
 /// The node's state in the consensus protocol that orders messages. A node has four roles, and each role is in the
 /// state `Connected` while it is idle.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TransactionResponse {
     /// The overall state: the first of `coordinator`, `participant`, `asker` and `sender` that is not `Connected`.
     pub state: String,
@@ -152,7 +181,7 @@ pub struct TransactionResponse {
 }
 
 /// An epoch: one configuration of the nodes that vote on the order of messages.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct EpochResponse {
     /// The epoch number, or 0 if the node has no message history.
     pub number: u64,
@@ -163,11 +192,11 @@ pub struct EpochResponse {
     /// The id of the node that this node regards as the coordinator (Paxos leader).
     pub coordinator: Option<String>,
     /// This node's role: `voter`, `learner` (receives messages but does not vote) or `none`.
-    pub role: &'static str,
+    pub role: String,
 }
 
 /// Statistics about a node's history: the log of messages and of writes to strong buckets.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct HistoryResponse {
     /// The number of messages that this node has delivered.
     pub messages: u64,
@@ -205,7 +234,7 @@ pub struct HistoryResponse {
 }
 
 /// A member whose order of messages differs from this node's.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ForkResponse {
     /// The member's node id.
     pub node: String,
@@ -218,7 +247,7 @@ pub struct ForkResponse {
 }
 
 /// Free space on the disk that contains the data folder.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Disk {
     /// The free space in bytes, including the reserve.
     pub free: u64,
@@ -229,7 +258,7 @@ pub struct Disk {
 }
 
 /// Counts of corrupted data. A payload that does not match its hash is treated as missing and is fetched again.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Damage {
     /// The number of damaged payloads that have not been replaced yet.
     pub missing: u64,
@@ -244,19 +273,19 @@ pub struct Damage {
 }
 
 /// The number of protocol violations of one kind by one peer.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Misbehaved {
     /// The peer's node id, or its IP address if it could not be identified as a member. Only a limited number of peers
     /// are tracked individually; null stands for all the others.
     pub sender: Option<String>,
     /// The kind of violation.
-    pub kind: &'static str,
+    pub kind: String,
     /// The number of violations.
     pub count: u64,
 }
 
 /// The progress of the running scrub (integrity check), or the result of the last one.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ScrubResponse {
     /// Whether a scrub is running.
     pub running: bool,

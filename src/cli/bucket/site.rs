@@ -8,17 +8,18 @@ use std::path::PathBuf;
 
 use awc::http::{Method, Uri};
 use clap::Args;
+use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::Release;
+use gossip_cdn_schema::site::traffic::SitesResponse;
 use gossip_cdn_schema::time::rfc3339;
-use serde_json::Value;
 
 use self::folder::Folder;
 use self::release::{Change, Source, read_head};
 use super::{KeyRef, name};
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
-use crate::screen::{Screen, bytes, entries, printable, table};
+use crate::screen::{Screen, bytes, printable, table};
 use crate::{Connection, Outcome};
 
 /// Arguments of `publish`.
@@ -88,7 +89,7 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     let folder = Folder::read(screen, folder).await?;
     let client = if domain.is_empty() && remove_domain.is_empty() { connection.client().await? } else { connection.admin().await? };
     let bucket = super::make(&client, &site, None).await?;
-    let is_site = bucket["site"] == true;
+    let is_site = bucket.site;
     if !is_site {
         check_new(&client, &site, preview.is_some()).await?;
     }
@@ -100,12 +101,12 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     let settings = [("domain", names(domain)), ("remove_domain", names(remove_domain)), ("site", (!is_site).then(|| "true".to_owned()))];
     let patch = settings.iter().any(|(_, value)| value.is_some()).then(|| with_query(&format!("/-/buckets/{site}"), &settings));
     if let Some(patch) = &patch {
-        client.change(Method::PATCH, &format!("{patch}&dry_run=true")).await?;
+        client.change::<BucketResponse>(Method::PATCH, &format!("{patch}&dry_run=true")).await?;
     }
     let change = Change { site: &site, source: Source::Folder(&folder), preview: preview.as_deref(), forgets: forget };
     let (release, sent) = change.apply(screen, &client).await?;
     let bucket = if let Some(patch) = &patch { client.change(Method::PATCH, patch).await? } else { bucket };
-    if forget && bucket["keep_versions"] != "off" {
+    if forget && bucket.keep_versions != "off" {
         screen.note("visitors no longer get the old files, but the bucket still keeps them as versions");
     }
     let what = preview.as_ref().map_or(format!("release {} is live", release.number), |name| format!("the preview {name} is ready"));
@@ -125,15 +126,14 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
 }
 
 /// Fails if a host name of a preview leads to something else. An exact name comes before one with a `*`.
-async fn check_preview_names(client: &Client, bucket: &Value, added: &[String], preview: &str) -> Result<(), CommandError> {
-    let own = Vec::from_iter(entries(bucket, "site_names").filter_map(Value::as_str));
+async fn check_preview_names(client: &Client, bucket: &BucketResponse, added: &[String], preview: &str) -> Result<(), CommandError> {
     // A key for one site may not list the names of the others.
-    let all: Value = match client.json("/-/sites").await {
-        Err(CommandError::Denied(_)) => Value::Null,
-        listed => listed?,
+    let all = match client.json::<SitesResponse>("/-/sites").await {
+        Err(CommandError::Denied(_)) => Vec::new(),
+        listed => listed?.sites,
     };
-    let is_taken = |host: &String| own.contains(&host.as_str()) || entries(&all, "sites").any(|site| site["name"] == *host);
-    let parents = own.iter().copied().chain(added.iter().map(String::as_str)).filter_map(|name| name.strip_prefix('*'));
+    let is_taken = |host: &String| bucket.site_names.contains(host) || all.iter().any(|site| site.name == *host);
+    let parents = bucket.site_names.iter().chain(added).filter_map(|name| name.strip_prefix('*'));
     match parents.map(|parent| format!("{preview}{parent}").to_ascii_lowercase()).find(is_taken) {
         None => Ok(()),
         Some(host) => Err(CommandError::Conflict(format!(
@@ -145,8 +145,9 @@ async fn check_preview_names(client: &Client, bucket: &Value, added: &[String], 
 
 /// Fails unless a bucket that is no site may become one.
 async fn check_new(client: &Client, site: &str, is_preview: bool) -> Result<(), CommandError> {
-    let top = KeyRef { bucket: site.to_owned(), key: String::new() }.pages(false).next(client).await?.unwrap_or_default();
-    let why = if entries(&top, "objects").next().is_some() || entries(&top, "folders").any(|folder| folder != "-/") {
+    let top = KeyRef { bucket: site.to_owned(), key: String::new() }.pages(false).next(client).await?;
+    let has_files = |top: KeysResponse| !top.objects.is_empty() || top.folders.iter().any(|folder| folder != "-/");
+    let why = if top.is_some_and(|top| has_files(top.read)) {
         "has other files; publish into a new or empty bucket"
     } else if is_preview && !read_head(client, site).await?.0.releases.is_empty() {
         "was made private, and a preview would show its last release again; publish a release first"
@@ -157,10 +158,10 @@ async fn check_new(client: &Client, site: &str, is_preview: bool) -> Result<(), 
 }
 
 /// The addresses of a bucket's site or of a preview, with the scheme and the port of the client's node.
-pub(crate) fn links(client: &Client, bucket: &Value, preview: Option<&str>) -> Vec<String> {
-    let node: Uri = bucket["url"].as_str().unwrap_or_default().parse().unwrap_or_default();
+pub(crate) fn links(client: &Client, bucket: &BucketResponse, preview: Option<&str>) -> Vec<String> {
+    let node: Uri = bucket.url.parse().unwrap_or_default();
     let (scheme, port) = (node.scheme_str().unwrap_or(if client.node.is_https() { "https" } else { "http" }), node.port_u16());
-    let names = entries(bucket, "site_names").filter_map(Value::as_str).filter_map(|name| match (name.strip_prefix('*'), preview) {
+    let names = bucket.site_names.iter().filter_map(|name| match (name.strip_prefix('*'), preview) {
         (None, None) => Some(name.to_owned()),
         (Some(parent), Some(preview)) => Some(format!("{preview}{parent}")),
         (Some(_), None) | (None, Some(_)) => None,

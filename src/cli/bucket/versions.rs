@@ -2,6 +2,7 @@
 
 use awc::http::Method;
 use clap::Args;
+use gossip_cdn_schema::buckets::RestoreResponse;
 use gossip_cdn_schema::plural::counted;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -11,7 +12,7 @@ use super::{KeyRef, name, show_or_change};
 use crate::Connection;
 use crate::client::with_query;
 use crate::error::CommandError;
-use crate::screen::{Screen, text_of};
+use crate::screen::{Screen, printable};
 
 /// Arguments of `bucket set`.
 #[derive(Debug, Args)]
@@ -58,20 +59,24 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
     let bucket = show_or_change(screen, arguments.connection, &arguments.bucket, &settings).await?;
     screen.line(&format!(
         "keep-versions={} max-retention={} public-uploads={}",
-        text_of(&bucket, "keep_versions"),
-        text_of(&bucket, "max_retention"),
-        bucket["public_uploads"]
+        printable(&bucket.keep_versions),
+        printable(&bucket.max_retention),
+        bucket.public_uploads
     ))
 }
 
 pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, connection }: RestoreArgs) -> Result<(), CommandError> {
-    let (client, path) = (connection.client().await?, format!("/-/buckets/{}/restore", folder.bucket));
-    let (mut after, mut counts) = (Some(String::new()), [("restored", 0), ("deleted", 0)]);
+    let client = connection.client().await?;
+    let path = format!("/-/buckets/{}/restore", folder.bucket);
+    let mut after = Some(String::new());
+    let mut restored = 0;
+    let mut deleted = 0;
     while after.is_some() {
         let query = [("prefix", Some(folder.prefix())), ("at", Some(at.to_string())), ("after", after)];
-        let step = client.change(Method::POST, &with_query(&path, &query)).await?;
-        counts.iter_mut().for_each(|(name, count)| *count += step[*name].as_u64().unwrap_or(0));
-        after = step["next"].as_str().map(Into::into);
+        let step: RestoreResponse = client.change(Method::POST, &with_query(&path, &query)).await?;
+        restored += step.restored;
+        deleted += step.deleted;
+        after = step.next;
     }
-    screen.line(&format!("back to {at}: restored {}, and deleted {} that did not exist then", counted(counts[0].1, "file"), counts[1].1))
+    screen.line(&format!("back to {at}: restored {}, and deleted {deleted} that did not exist then", counted(restored, "file")))
 }

@@ -3,10 +3,9 @@
 use gossip_cdn_schema::members::MemberStatus::{Alive, Expelled, Forgotten, Suspect};
 use gossip_cdn_schema::members::{MemberResponse, Members};
 use gossip_cdn_schema::plural::counted;
-use serde_json::Value;
+use gossip_cdn_schema::status::{EpochResponse, ForkResponse, StatusResponse};
 
 use super::Finding;
-use crate::screen::entries;
 
 const CHECK: &str = "consensus";
 /// Up to so many nodes create a history by themselves.
@@ -14,23 +13,20 @@ const SELF_FOUNDING: usize = 3;
 
 /// Whether the node belongs to the right history, and a majority of its voters is running. `misses_majority` says that
 /// the node has just called them in vain.
-pub(super) fn history(status: &Value, members: &Members, misses_majority: bool) -> Finding {
-    let history = &status["history"];
-    let (Some(delivered), Some(pending)) = (history["messages"].as_u64(), history["pending"].as_u64()) else {
-        return Finding::unknown(CHECK, "the node does not report its history");
-    };
-    let detail = format!("{} delivered, {pending} pending", counted(delivered, "message"));
-    if status["epoch"]["history"].is_null() {
+pub(super) fn history(status: &StatusResponse, members: &Members, misses_majority: bool) -> Finding {
+    let history = &status.history;
+    let detail = format!("{} delivered, {} pending", counted(history.messages, "message"), history.pending);
+    if status.epoch.history.is_none() {
         return without_history(&detail, members);
     }
-    let forks: Vec<String> = entries(history, "forks").map(fork).collect();
+    let forks: Vec<String> = history.forks.iter().map(fork).collect();
     if !forks.is_empty() {
         let remedy = "a node violated the protocol, or a voter's folder was put back without `gossip-cdn restore`. Do not rely on \
             the order of messages and writes from that log position on; see \"When the history has forked\" in docs/running.md";
         return Finding::fault(CHECK, format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
     }
-    if history["superseded"] == true {
-        let others = Vec::from_iter(entries(history, "apart").filter_map(Value::as_str)).join(", ");
+    if history.superseded {
+        let others = history.apart.join(", ");
         let detail = format!("{detail}; other nodes use another history, which takes precedence: {others}");
         let remedy = "strong buckets and conditional writes fail here: run `gossip-cdn message adopt ID` on this node";
         return Finding::fault(CHECK, detail, remedy);
@@ -39,7 +35,7 @@ pub(super) fn history(status: &Value, members: &Members, misses_majority: bool) 
 }
 
 /// Warns if there are two voters, because neither may fail.
-pub(super) fn two_voters(status: &Value, members: &Members) -> Option<Finding> {
+pub(super) fn two_voters(epoch: &EpochResponse, members: &Members) -> Option<Finding> {
     let has_third = members.current().filter(|member| member.state == Alive && members.is_own(member)).count() > 2;
     let remedy = if has_third {
         "wait a minute if the third node has just joined. If it runs with --no-vote, restart it without that flag, or add another node"
@@ -48,7 +44,7 @@ pub(super) fn two_voters(status: &Value, members: &Members) -> Option<Finding> {
          node; if one of the two is lost for good, run `gossip-cdn data recover` on the other"
     };
     let detail = "two nodes vote, so strong buckets and conditional writes fail while either has crashed or is cut off";
-    (entries(&status["epoch"], "voters").count() == 2).then(|| Finding::warning("voters", detail, remedy))
+    (epoch.voters.len() == 2).then(|| Finding::warning("voters", detail, remedy))
 }
 
 fn without_history(detail: &str, members: &Members) -> Finding {
@@ -63,11 +59,13 @@ fn without_history(detail: &str, members: &Members) -> Finding {
     Finding::warning(CHECK, detail, remedy)
 }
 
-fn majority(detail: &str, status: &Value, members: &Members, misses_majority: bool) -> Finding {
-    let (epoch, history) = (&status["epoch"], &status["history"]);
-    let votes = |member: &MemberResponse| entries(epoch, "voters").any(|voter| *voter == member.id);
+fn majority(detail: &str, status: &StatusResponse, members: &Members, misses_majority: bool) -> Finding {
+    let StatusResponse { epoch, history, .. } = status;
+    let votes = |member: &MemberResponse| epoch.voters.contains(&member.id);
     let count = |state| members.members.iter().filter(|member| member.state == state && votes(member)).count();
-    let (all, alive, suspect) = (entries(epoch, "voters").count(), count(Alive), count(Suspect));
+    let all = epoch.voters.len();
+    let alive = count(Alive);
+    let suspect = count(Suspect);
     let detail = format!("{detail}; {alive} of {all} voters alive");
     // A node that hears nobody is slow to declare the others dead.
     if alive + suspect <= all / 2 || alive <= all / 2 && misses_majority {
@@ -75,22 +73,22 @@ fn majority(detail: &str, status: &Value, members: &Members, misses_majority: bo
             and the firewalls. Until a majority answers, strong buckets and conditional writes fail, and messages stay pending. If \
             their disks are lost, run `gossip-cdn data recover` on one of the remaining nodes";
         Finding::fault(CHECK, detail, remedy)
-    } else if history["full"] == true {
+    } else if history.full {
         let detail = format!("{detail}; the node's disk is too full to apply new writes, so strong buckets fail here");
         Finding::fault(CHECK, detail, super::storage::FREE_DISK)
-    } else if history["no_source"] == true {
+    } else if history.no_source {
         let detail = format!("{detail}; the node must catch up, but no live node has all writes, so strong buckets fail here");
         Finding::fault(CHECK, detail, "start the nodes that are down; if their disks are lost, run `gossip-cdn data recover`")
     } else if alive <= all / 2 {
         Finding::unknown(CHECK, format!("{detail}, {suspect} suspected of being down: check again in half a minute"))
-    } else if history["catching_up"] == true {
+    } else if history.catching_up {
         let detail = format!("{detail}; the node is catching up, and does not vote or serve strong buckets yet");
         Finding::warning(CHECK, detail, "wait; if this does not end, check that the node can reach the other voters")
-    } else if let Some(other) = entries(history, "apart").next().and_then(Value::as_str) {
+    } else if let Some(other) = history.apart.first() {
         let remedy = "messages are not delivered between the two histories: run `gossip-cdn message adopt ID` on the nodes of one \
             history to move them to the other";
         Finding::warning(CHECK, format!("{detail}; the node recently discovered nodes with another history, {other}"), remedy)
-    } else if status["synchronised"] == false {
+    } else if !status.synchronised {
         Finding::unknown(CHECK, format!("{detail}; the node is fetching the writes and messages that it missed"))
     } else if alive < all && alive <= all / 2 + 1 {
         let remedy = if alive + count(Forgotten) + count(Expelled) == all {
@@ -105,18 +103,18 @@ fn majority(detail: &str, status: &Value, members: &Members, misses_majority: bo
 }
 
 /// What the status knows about a fork, in words.
-fn fork(fork: &Value) -> String {
-    let slot = fork["slot"].as_u64().map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
-    let ballot = fork["ballot"].as_u64().zip(fork["coordinator"].as_str());
+fn fork(fork: &ForkResponse) -> String {
+    let slot = fork.slot.map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
+    let ballot = fork.ballot.zip(fork.coordinator.as_ref());
     let ballot =
         ballot.map(|(round, node)| format!(" (this node's messages came from coordinator {node}, in ballot {round})")).unwrap_or_default();
-    format!("node {} and this node have different messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
+    format!("node {} and this node have different messages in {slot}{ballot}", fork.node)
 }
 
 #[cfg(test)]
 mod tests {
     use gossip_cdn_schema::members::MemberStatus::{self, Dead};
-    use serde_json::json;
+    use gossip_cdn_schema::status::HistoryResponse;
 
     use super::*;
     use crate::doctor::Verdict;
@@ -126,9 +124,16 @@ mod tests {
         Members { members: states.iter().map(member).collect() }
     }
 
+    /// The status of a node that is up to date in a history with these voters. Without voters, it has no history.
+    fn status(voters: &[&str]) -> StatusResponse {
+        let history = (!voters.is_empty()).then(|| "h".to_owned());
+        let epoch = EpochResponse { history, voters: voters.iter().map(|&voter| voter.to_owned()).collect(), ..Default::default() };
+        StatusResponse { epoch, synchronised: true, ..Default::default() }
+    }
+
     #[test]
     fn suspected_voters_are_a_fault_if_no_majority_answers() {
-        let status = json!({"epoch": {"history": "h", "voters": ["a", "b", "c"]}, "history": {"messages": 0, "pending": 0}});
+        let status = status(&["a", "b", "c"]);
         let verdict = |state, misses_majority| history(&status, &members(&[("a", Alive), ("b", state)]), misses_majority).verdict;
         assert_eq!(
             [verdict(Suspect, true), verdict(Suspect, false), verdict(Alive, true)],
@@ -138,8 +143,11 @@ mod tests {
 
     #[test]
     fn a_fork_is_a_fault_that_names_node_slot_and_ballot() {
-        let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
-        let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
+        let mut status = status(&["a"]);
+        status.history.forks = vec![
+            ForkResponse { node: "a".into(), slot: Some(7), ballot: Some(2), coordinator: Some("c".into()) },
+            ForkResponse { node: "b".into(), ..Default::default() },
+        ];
         let finding = history(&status, &Members::default(), false);
         let said = "node a and this node have different messages in slot 7 (this node's messages came from coordinator c, in ballot 2); \
              node b and this node have different messages in a slot";
@@ -150,25 +158,21 @@ mod tests {
     fn messages_that_wait_for_something_are_told() {
         let [a, b, c, d] = ["a", "b", "c", "d"];
         let members = members(&[(a, Alive), (b, Alive), (c, Dead), (d, Suspect)]);
-        let judged = |id: Value, voters: &[&str], apart: &[&str], synchronised: bool| {
-            let status = json!({
-                "epoch": {"history": id, "voters": voters},
-                "history": {"messages": 7, "pending": 2, "apart": apart},
-                "synchronised": synchronised,
-            });
+        let judged = |voters: &[&str], apart: &[&str], synchronised: bool| {
+            let mut status = StatusResponse { synchronised, ..status(voters) };
+            status.history.apart = apart.iter().map(|&id| id.to_owned()).collect();
             history(&status, &members, false)
         };
         for (finding, verdict) in [
-            (judged(json!("h"), &[a, b], &[], true), Verdict::Fine),
-            (judged(json!("h"), &[a, b, c], &[], true), Verdict::Warning),
-            (judged(json!("h"), &[a, b, c], &[], false), Verdict::Unknown),
-            (judged(json!("h"), &[a, b], &["g"], true), Verdict::Warning),
-            (judged(json!("h"), &[a, c], &["g"], true), Verdict::Fault),
-            (judged(json!("h"), &[a, d], &["g"], true), Verdict::Unknown),
-            (judged(json!("h"), &[a, c, d], &["g"], true), Verdict::Unknown),
-            (judged(json!("h"), &[c, d], &[], true), Verdict::Fault),
-            (judged(Value::Null, &[], &[], false), Verdict::Fault),
-            (history(&json!({}), &members, false), Verdict::Unknown),
+            (judged(&[a, b], &[], true), Verdict::Fine),
+            (judged(&[a, b, c], &[], true), Verdict::Warning),
+            (judged(&[a, b, c], &[], false), Verdict::Unknown),
+            (judged(&[a, b], &["g"], true), Verdict::Warning),
+            (judged(&[a, c], &["g"], true), Verdict::Fault),
+            (judged(&[a, d], &["g"], true), Verdict::Unknown),
+            (judged(&[a, c, d], &["g"], true), Verdict::Unknown),
+            (judged(&[c, d], &[], true), Verdict::Fault),
+            (judged(&[], &[], false), Verdict::Fault),
         ] {
             assert_eq!(finding.verdict, verdict, "{finding:?}");
             assert_eq!(finding.remedy.is_some(), matches!(verdict, Verdict::Warning | Verdict::Fault), "{finding:?}");
@@ -177,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_voter_that_is_forgotten_already_only_needs_time() {
-        let status = json!({"epoch": {"history": "h", "voters": ["a", "b", "c"]}, "history": {"messages": 0, "pending": 0}});
+        let status = status(&["a", "b", "c"]);
         for (state, remedy) in [(Dead, "start the voters"), (Forgotten, "wait"), (Expelled, "wait")] {
             let members = members(&[("a", Alive), ("b", Alive), ("c", state)]);
             assert!(history(&status, &members, false).remedy.unwrap().starts_with(remedy), "{state:?}");
@@ -187,21 +191,26 @@ mod tests {
     #[test]
     fn each_state_that_stops_strong_buckets_names_its_remedy() {
         let members = |count: usize| members(&vec![("a", Alive); count]);
-        let judged = |id: Value, voters: &[&str], flag: &str, count| {
-            let status = json!({
-                "epoch": {"history": id, "voters": voters},
-                "history": {"messages": 0, "pending": 0, "apart": ["g"], flag: true},
-            });
+        let judged = |voters: &[&str], flag: &str, count| {
+            let mut status = status(voters);
+            status.history = HistoryResponse {
+                apart: vec!["g".into()],
+                superseded: flag == "superseded",
+                catching_up: flag == "catching_up",
+                no_source: flag == "no_source",
+                full: flag == "full",
+                ..Default::default()
+            };
             history(&status, &members(count), false)
         };
         for (finding, verdict, remedy) in [
-            (judged(Value::Null, &[], "", 3), Verdict::Warning, "--found"),
-            (judged(Value::Null, &[], "", 4), Verdict::Fault, "gossip-cdn data recover"),
-            (judged(json!("h"), &["a", "b", "c"], "", 1), Verdict::Fault, "gossip-cdn data recover"),
-            (judged(json!("h"), &["a", "b", "c"], "superseded", 1), Verdict::Fault, "gossip-cdn message adopt"),
-            (judged(json!("h"), &["a"], "catching_up", 1), Verdict::Warning, "wait"),
-            (judged(json!("h"), &["a"], "no_source", 1), Verdict::Fault, "gossip-cdn data recover"),
-            (judged(json!("h"), &["a"], "full", 1), Verdict::Fault, "larger disk"),
+            (judged(&[], "", 3), Verdict::Warning, "--found"),
+            (judged(&[], "", 4), Verdict::Fault, "gossip-cdn data recover"),
+            (judged(&["a", "b", "c"], "", 1), Verdict::Fault, "gossip-cdn data recover"),
+            (judged(&["a", "b", "c"], "superseded", 1), Verdict::Fault, "gossip-cdn message adopt"),
+            (judged(&["a"], "catching_up", 1), Verdict::Warning, "wait"),
+            (judged(&["a"], "no_source", 1), Verdict::Fault, "gossip-cdn data recover"),
+            (judged(&["a"], "full", 1), Verdict::Fault, "larger disk"),
         ] {
             assert!(finding.verdict == verdict && finding.remedy.as_ref().is_some_and(|said| said.contains(remedy)), "{finding:?}");
         }
@@ -209,7 +218,7 @@ mod tests {
 
     #[test]
     fn only_two_voters_are_a_warning() {
-        let warns = |count: usize| two_voters(&json!({"epoch": {"voters": vec!["a"; count]}}), &Members::default()).is_some();
+        let warns = |count: usize| two_voters(&status(&vec!["a"; count]).epoch, &Members::default()).is_some();
         assert_eq!([1, 2, 3].map(warns), [false, true, false]);
     }
 
@@ -218,7 +227,7 @@ mod tests {
         for (state, remedy) in [(Alive, "wait"), (Dead, "add a third node")] {
             let mut members = members(&[("a", Alive), ("b", Alive), ("c", state)]);
             members.members[0].is_self = true;
-            let finding = two_voters(&json!({"epoch": {"voters": ["a", "b"]}}), &members).unwrap();
+            let finding = two_voters(&status(&["a", "b"]).epoch, &members).unwrap();
             assert!(finding.remedy.unwrap().starts_with(remedy), "{state:?}");
         }
     }

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use gossip_cdn_schema::members::{MemberStatus, Members};
-use serde_json::Value;
+use gossip_cdn_schema::status::{ReachabilityStatus, StatusResponse};
 
 use super::Finding;
-use crate::screen::{entries, text_of};
 
 const CHECK: &str = "connections";
 
 /// The findings for a node that is inside its network. A node that is alone has none.
-pub(super) fn check(status: &Value, known: &Members) -> Vec<Finding> {
+pub(super) fn check(status: &StatusResponse, known: &Members) -> Vec<Finding> {
     [own(status, known), uncallable(status), single_relay(known)].into_iter().flatten().collect()
 }
 
@@ -32,10 +31,6 @@ pub(super) fn without_relay(known: &Members) -> Option<Finding> {
     })
 }
 
-fn texts<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a str> {
-    entries(value, field).filter_map(Value::as_str)
-}
-
 /// The addresses of the members with these ids.
 fn addresses<'a>(known: &Members, ids: impl Iterator<Item = &'a str>) -> String {
     let address = |id: &str| known.members.iter().find(|member| member.id == id).map(|member| member.address.as_str());
@@ -43,25 +38,26 @@ fn addresses<'a>(known: &Members, ids: impl Iterator<Item = &'a str>) -> String 
 }
 
 /// How the others connect to this node.
-fn own(status: &Value, known: &Members) -> Option<Finding> {
-    let (address, blocked) = (text_of(status, "address"), addresses(known, texts(status, "blocked_callers")));
+fn own(status: &StatusResponse, known: &Members) -> Option<Finding> {
+    let address = &status.standing.address;
+    let blocked = addresses(known, status.blocked_callers.iter().map(String::as_str));
     let open_up =
         "open this node's port in the firewall or forward it on the router, and set --advertise to the address that others must use";
-    let otherwise = if status["closed"] == true {
+    let otherwise = if status.standing.closed {
         "otherwise check that a proxy or firewall in front of those members passes TLS on unchanged, so that they can be relays"
     } else {
         "otherwise use a closed network, whose members relay for each other: see docs/nat.md"
     };
     let remedy = format!("{open_up}; {otherwise}");
-    Some(match status["reachability"].as_str()? {
-        "unreachable" => {
+    Some(match status.reachability {
+        ReachabilityStatus::Unreachable => {
             let detail = format!(
                 "{blocked} cannot connect to this node at {address}, and no relay helps, so it accepts no writes and takes no vote"
             );
             Finding::fault(CHECK, detail, remedy)
         }
-        "checking" => Finding::unknown(CHECK, "the node is still finding out whether other members can connect to it"),
-        "relayed" => {
+        ReachabilityStatus::Checking => Finding::unknown(CHECK, "the node is still finding out whether other members can connect to it"),
+        ReachabilityStatus::Relayed => {
             let me = known.own_entry()?;
             Finding::fine(
                 CHECK,
@@ -71,20 +67,22 @@ fn own(status: &Value, known: &Members) -> Option<Finding> {
                 ),
             )
         }
-        "direct" if blocked.is_empty() => Finding::fine(CHECK, format!("other members can connect to this node at {address}")),
-        "direct" => {
+        ReachabilityStatus::Direct if blocked.is_empty() => {
+            Finding::fine(CHECK, format!("other members can connect to this node at {address}"))
+        }
+        ReachabilityStatus::Direct => {
             Finding::fault(CHECK, format!("{blocked} cannot connect to this node at {address}, although other members can"), remedy)
         }
-        _ if known.members.iter().any(|member| !member.is_self && member.state == MemberStatus::Alive) => {
+        ReachabilityStatus::Unknown if known.members.iter().any(|member| !member.is_self && member.state == MemberStatus::Alive) => {
             Finding::unknown(CHECK, "no member has called this node since its start")
         }
-        _ => return None,
+        ReachabilityStatus::Unknown => return None,
     })
 }
 
 /// Members that call this node, but that it cannot call.
-fn uncallable(status: &Value) -> Option<Finding> {
-    let addresses = Some(Vec::from_iter(texts(status, "uncallable")).join(", ")).filter(|addresses| !addresses.is_empty())?;
+fn uncallable(status: &StatusResponse) -> Option<Finding> {
+    let addresses = Some(status.uncallable.join(", ")).filter(|addresses| !addresses.is_empty())?;
     let detail = format!(
         "this node cannot connect to {addresses}, although it gets calls from there; NAT, a firewall or a wrong --advertise is in the way"
     );
@@ -104,7 +102,7 @@ fn single_relay(known: &Members) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::super::Verdict;
     use super::*;
@@ -112,19 +110,22 @@ mod tests {
     #[test]
     fn a_hidden_node_is_fine_unless_no_relay_helps_and_one_relay_is_a_risk() {
         let member = |id: &str, relays: Value| json!({"id": id, "address": format!("http://{id}"), "self": id == "home", "relays": relays, "state": "alive", "incarnation": 1, "voter": true});
-        let verdicts = |reachability: &str, members: &[Value]| {
-            let status = json!({"reachability": reachability, "blocked_callers": ["a"], "address": "http://home"});
+        let verdicts = |reachability: ReachabilityStatus, members: &[Value]| {
+            let status = StatusResponse { reachability, blocked_callers: vec!["a".into()], ..Default::default() };
             let findings = check(&status, &serde_json::from_value(json!({"members": members})).unwrap());
             assert!(findings.iter().all(|finding| finding.detail.contains("http://a")), "{findings:?}");
             Vec::from_iter(findings.into_iter().map(|finding| finding.verdict))
         };
         let members = [member("home", json!(["a"])), member("a", json!([])), member("b", json!([]))];
-        assert_eq!(verdicts("relayed", &members), [Verdict::Fine]);
-        assert_eq!(verdicts("relayed", &members[..2]), [Verdict::Fine, Verdict::Warning]);
+        assert_eq!(verdicts(ReachabilityStatus::Relayed, &members), [Verdict::Fine]);
+        assert_eq!(verdicts(ReachabilityStatus::Relayed, &members[..2]), [Verdict::Fine, Verdict::Warning]);
         let mut down = members.clone();
         down[1]["state"] = "dead".into();
         let is_stranded = |members: &[Value]| without_relay(&serde_json::from_value(json!({"members": members})).unwrap()).is_some();
         assert!(is_stranded(&down) && !is_stranded(&members));
-        assert_eq!([verdicts("unreachable", &members), verdicts("direct", &members)], [[Verdict::Fault]; 2]);
+        assert_eq!(
+            [verdicts(ReachabilityStatus::Unreachable, &members), verdicts(ReachabilityStatus::Direct, &members)],
+            [[Verdict::Fault]; 2]
+        );
     }
 }

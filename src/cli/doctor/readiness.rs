@@ -1,15 +1,14 @@
 //! The checks of readiness: whether the node is fit to serve, and whether the other nodes of its owner say that they are.
 
+use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
-use serde::Deserialize as _;
-use serde_json::Value;
 
 use super::Finding;
 use super::storage::{CHECK_DISK, FREE_DISK};
 use crate::client::{Client, collect, explain};
 use crate::error::CommandError;
-use crate::screen::{entries, printable};
+use crate::screen::printable;
 
 const CHECK: &str = "ready";
 
@@ -59,11 +58,10 @@ pub(super) async fn misses_majority(client: &Client, known: &Members) -> bool {
 
 /// The other nodes that answer, but will not become ready without help. `map` is the response of `/network`. The nodes of
 /// other owners are left out, because the operator can neither trust nor repair them.
-pub(super) fn of_members<'a>(known: &'a Members, map: &'a Value) -> impl Iterator<Item = Finding> + 'a {
+pub(super) fn of_members<'a>(known: &'a Members, map: &'a Map) -> impl Iterator<Item = Finding> + 'a {
     use Unreadiness as U;
     let judge = |member: &MemberResponse| {
-        let report = entries(map, "nodes").find(|node| node["id"] == member.id)?;
-        let why = match U::deserialize(&report["unready"]).ok()? {
+        let why = match map.node(&member.id)?.report.unready? {
             U::StoreFailed => "its store cannot be written",
             U::DiskHangs => "its disk hangs",
             U::BehindFullDisk => "its disk is too full to apply new writes",
@@ -72,7 +70,8 @@ pub(super) fn of_members<'a>(known: &'a Members, map: &'a Value) -> impl Iterato
                 return None;
             }
         };
-        let (id, address) = (&member.id, printable(&member.address));
+        let id = &member.id;
+        let address = printable(&member.address);
         let remedy = format!("run `gossip-cdn doctor --node {address}`");
         Some(Finding::fault("members", format!("the node {id} at {address} is not ready: {why}"), remedy))
     };

@@ -1,48 +1,45 @@
 //! The checks of what the node stores: whether it has room, and whether it has found damage.
 
 use gossip_cdn_schema::members::Members;
+use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
-use serde_json::Value;
+use gossip_cdn_schema::status::{Damage, Disk, StatusResponse};
 
 use super::Finding;
-use crate::error::CommandError;
-use crate::screen::{bytes, entries};
+use crate::screen::bytes;
 
 /// With less room than this, a node counts as full. It refuses an upload before the last byte is taken.
 const LEAST_ROOM: u64 = 1 << 20;
 pub(super) const FREE_DISK: &str = "delete blobs, remove other files from the disk of the data folder, or give that folder a larger disk";
 pub(super) const CHECK_DISK: &str = "check the disk that holds the node's data folder: it may be failing";
 
-pub(super) fn damage(status: Result<&Value, &CommandError>) -> Finding {
-    let number = |name| status.ok().and_then(|status| status["damage"][name].as_u64());
-    match (number("missing"), number("found")) {
-        (Some(0), Some(0)) => Finding::fine("payloads", "no damaged files were found"),
-        (Some(0), Some(found)) => Finding::warning(
+pub(super) fn damage(damage: &Damage) -> Finding {
+    match (damage.missing, damage.found) {
+        (0, 0) => Finding::fine("payloads", "no damaged files were found"),
+        (0, found) => Finding::warning(
             "payloads",
             format!("{found} damaged files were found since the node started; all are repaired or no longer needed"),
             CHECK_DISK,
         ),
-        (Some(missing), _) => Finding::fault(
+        (missing, _) => Finding::fault(
             "payloads",
             format!("the copies of {} are damaged or gone from this node's disk, and have not been replaced yet", counted(missing, "file")),
             "start a node that has a good copy, upload the same files again, or copy them back into the folder `payloads` and \
              restart the node; it keeps trying to repair them",
         ),
-        (None, _) => Finding::unknown("payloads", "the node does not report whether payloads are damaged"),
     }
 }
 
-pub(super) fn rebuilt_indexes(status: &Value) -> Option<Finding> {
-    status["damage"]["indexes"].as_u64().filter(|count| *count > 0)?;
+pub(super) fn rebuilt_indexes(damage: &Damage) -> Option<Finding> {
     let detail = "the indexes were damaged and have been rebuilt; until then, listings at this node may have been wrong";
-    Some(Finding::warning("indexes", detail.to_owned(), CHECK_DISK))
+    (damage.indexes > 0).then(|| Finding::warning("indexes", detail, CHECK_DISK))
 }
 
 /// Reports the records that the node removed at its start, because they were damaged.
-pub(super) fn damaged_records(status: &Value) -> Option<Finding> {
-    let count = status["damage"]["records"].as_u64().filter(|count| *count > 0)?;
+pub(super) fn damaged_records(status: &StatusResponse) -> Option<Finding> {
+    let count = Some(status.damage.records).filter(|count| *count > 0)?;
     let detail = format!("{count} damaged records were removed when the node started");
-    Some(if status["live_members"] == 1 {
+    Some(if status.live_members == 1 {
         let remedy = "start another node of the network, restore a backup with `gossip-cdn restore`, or upload the missing files again; \
                       also check the disk";
         Finding::fault("records", format!("{detail}, and no other node is running to replace them: blobs or objects are missing"), remedy)
@@ -53,27 +50,27 @@ pub(super) fn damaged_records(status: &Value) -> Option<Finding> {
 }
 
 /// How full this node is, and whether it is still moving copies.
-pub(super) fn copies(placement: &Value) -> Finding {
-    let Some(copies) = placement["copies"].as_str() else {
+pub(super) fn copies(placement: Option<&PlacementResponse>) -> Finding {
+    let Some(placement) = placement else {
         return Finding::unknown("copies", "the node does not report its replication status");
     };
-    let [kept, unfinished, space, open] =
-        ["kept_bytes", "unfinished_bytes", "space", "open"].map(|name| placement[name].as_u64().unwrap_or(0));
-    let (used, mut remedy) = (kept.saturating_add(unfinished), "delete blobs, raise --space, or add a node".to_owned());
+    let &PlacementResponse { ref copies, space, unfinished_bytes: unfinished, open, .. } = placement;
+    let used = placement.kept_bytes.saturating_add(unfinished);
+    let mut remedy = "delete blobs, raise --space, or add a node".to_owned();
     let mut detail = format!("copies={copies}; the node uses {} of its {} capacity", bytes(used), bytes(space));
     if unfinished > 0 {
         detail += &format!(", {} of it for unfinished multipart uploads", bytes(unfinished));
         remedy += "; or abort the uploads that `aws s3api list-multipart-uploads --bucket BUCKET` lists";
     }
     // With an object store, the space is only a cache.
-    let is_full = lacks_room(space, space.saturating_sub(used)) && placement["object_store"].is_null();
-    if placement["draining"] == true {
+    let is_full = lacks_room(space, space.saturating_sub(used)) && placement.object_store.is_none();
+    if placement.draining {
         Finding::warning("copies", format!("{detail}; the node is being drained"), "`gossip-cdn member drain` shows the progress")
     } else if is_full {
         Finding::fault("copies", format!("{detail}: uploads are refused"), remedy)
     } else if used > space - space / 10 {
         Finding::warning("copies", format!("{detail}, so it is nearly full"), remedy)
-    } else if open > 0 || placement["sweeping"] == true {
+    } else if open > 0 || placement.sweeping {
         Finding::unknown("copies", format!("{detail}; replication checks or transfers are still in progress"))
     } else {
         Finding::fine("copies", detail)
@@ -81,10 +78,9 @@ pub(super) fn copies(placement: &Value) -> Finding {
 }
 
 /// The other nodes that have no room for further copies.
-pub(super) fn full_members(placement: &Value, known: &Members) -> Option<Finding> {
-    let is_full = |node: &&Value| node["space"].as_u64().zip(node["room"].as_u64()).is_some_and(|(space, room)| lacks_room(space, room));
-    let other = |node: &Value| known.members.iter().find(|member| !member.is_self && node["id"] == member.id);
-    let full = Vec::from_iter(entries(placement, "nodes").filter(|node| node["live"] == true).filter(is_full).filter_map(other));
+pub(super) fn full_members(placement: &PlacementResponse, known: &Members) -> Option<Finding> {
+    let other = |node: &CapacityResponse| known.members.iter().find(|member| !member.is_self && node.id == member.id);
+    let full = Vec::from_iter(placement.nodes.iter().filter(|node| node.live && lacks_room(node.space, node.room)).filter_map(other));
     let addresses = Vec::from_iter(full.iter().map(|member| member.address.as_str())).join(", ");
     let detail = format!("these nodes have no room for copies: {addresses}");
     let remedy = "delete blobs, give these nodes more space, or add a node; `gossip-cdn doctor --node URL` shows what fills one";
@@ -95,20 +91,19 @@ fn lacks_room(space: u64, room: u64) -> bool {
     room < LEAST_ROOM.min(space / 100)
 }
 
-pub(super) fn object_store(shown: &Value) -> Option<Finding> {
-    let [there, cached, unsent] = ["bytes", "cached_bytes", "unsent_bytes"].map(|name| bytes(shown[name].as_u64().unwrap_or(0)));
+pub(super) fn object_store(shown: &ObjectStoreResponse) -> Finding {
+    let [there, cached, unsent] = [shown.bytes, shown.cached_bytes, shown.unsent_bytes].map(bytes);
     let detail = format!("holds {there}, of which {cached} are cached on the local disk; {unsent} are waiting to be uploaded");
     let remedy = "see the node's log for the reason; the node keeps retrying, and accepts uploads until its disk is full";
-    Some(match shown["failing"].as_bool()? {
-        true => Finding::fault("payloads", format!("the object store is failing; it {detail}"), remedy),
-        false => Finding::fine("payloads", format!("the object store {detail}")),
-    })
+    if shown.failing {
+        Finding::fault("payloads", format!("the object store is failing; it {detail}"), remedy)
+    } else {
+        Finding::fine("payloads", format!("the object store {detail}"))
+    }
 }
 
-pub(super) fn disk(status: Result<&Value, &CommandError>) -> Finding {
-    let number = |name| status.ok().and_then(|status| status["disk"][name].as_u64());
-    let Some(free) = number("free") else { return Finding::unknown("disk", "the node does not report its free space") };
-    let [reserve, headroom] = ["reserve", "headroom"].map(|name| number(name).unwrap_or(0));
+pub(super) fn disk(disk: Option<&Disk>) -> Finding {
+    let Some(&Disk { free, reserve, headroom }) = disk else { return Finding::unknown("disk", "the node does not report its free space") };
     let detail = format!("{} free, of which {} are kept for metadata and {} in reserve", bytes(free), bytes(headroom), bytes(reserve));
     let remedy = format!("{FREE_DISK}; --reserve sets how much stays free");
     if free <= reserve {
@@ -124,15 +119,13 @@ pub(super) fn disk(status: Result<&Value, &CommandError>) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::doctor::Verdict;
 
     #[test]
     fn unfinished_uploads_count_for_the_space_and_a_full_node_is_a_fault() {
         let judged = |kept: u64, unfinished: u64| {
-            copies(&json!({"copies": "3", "space": 1000, "kept_bytes": kept, "unfinished_bytes": unfinished, "unfinished_uploads": 1}))
+            copies(Some(&PlacementResponse { space: 1000, kept_bytes: kept, unfinished_bytes: unfinished, ..Default::default() }))
         };
         let verdicts = [judged(500, 0), judged(500, 450), judged(995, 0), judged(0, 995)].map(|finding| finding.verdict);
         assert_eq!(verdicts, [Verdict::Fine, Verdict::Warning, Verdict::Fault, Verdict::Fault]);
@@ -141,25 +134,25 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_a_fault_and_an_unknown_one_is_not() {
-        let verdict = |free: u64| disk(Ok(&json!({"disk": {"free": free << 20, "reserve": 100 << 20}}))).verdict;
+        let verdict = |free: u64| disk(Some(&Disk { free: free << 20, reserve: 100 << 20, headroom: 0 })).verdict;
         assert_eq!(
             [verdict(100), verdict(101), verdict(150), verdict(200)],
             [Verdict::Fault, Verdict::Fault, Verdict::Warning, Verdict::Fine]
         );
-        assert_eq!(disk(Ok(&json!({}))).verdict, Verdict::Unknown);
+        assert_eq!(disk(None).verdict, Verdict::Unknown);
     }
 
     #[test]
     fn damage_that_nobody_mended_is_a_fault() {
-        let verdict = |missing: u64, found: u64| damage(Ok(&json!({"damage": {"missing": missing, "found": found}}))).verdict;
+        let verdict = |missing: u64, found: u64| damage(&Damage { missing, found, ..Default::default() }).verdict;
         assert_eq!([verdict(0, 0), verdict(0, 2), verdict(1, 0)], [Verdict::Fine, Verdict::Warning, Verdict::Fault]);
-        assert_eq!(damage(Ok(&json!({}))).verdict, Verdict::Unknown);
     }
 
     #[test]
     fn a_removed_record_is_a_fault_unless_another_node_can_replace_it() {
-        let verdict = |records: u64, live: u64| {
-            damaged_records(&json!({"damage": {"records": records}, "live_members": live})).map(|finding| finding.verdict)
+        let verdict = |records: u64, live_members: usize| {
+            let status = StatusResponse { damage: Damage { records, ..Default::default() }, live_members, ..Default::default() };
+            damaged_records(&status).map(|finding| finding.verdict)
         };
         assert_eq!([verdict(0, 1), verdict(1, 2), verdict(1, 1)], [None, Some(Verdict::Warning), Some(Verdict::Fault)]);
     }

@@ -32,7 +32,7 @@ pub(super) async fn download(
 ) -> Result<(), CommandError> {
     let (mut pages, prefix, mut is_empty) = (folder.pages(true), folder.prefix(), true);
     while let Some(page) = pages.next(client).await? {
-        let page: gossip_cdn_client::Page<gossip_cdn_client::Object> = client.parse(page.to_string().as_bytes())?;
+        let page: gossip_cdn_client::Page<gossip_cdn_client::Object> = client.parse(page.json.to_string().as_bytes())?;
         for object in page.items {
             is_empty = false;
             // Some S3 clients mark a folder with an empty object.

@@ -10,7 +10,7 @@ use crate::address::BlobName;
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::list::{name_of, rows};
-use crate::screen::{Screen, text_of};
+use crate::screen::{Screen, printable};
 use crate::{Connection, Outcome};
 
 /// How long a node may take for one file, which it first fetches from another node.
@@ -45,7 +45,7 @@ impl Salvage<'_> {
         match self.client.change(Method::POST, &format!("/-/salvage/{id}?confirm={}", self.is_confirmed)).await {
             Ok(older) => {
                 self.found += 1;
-                self.screen.raw(&rows(&[older]))?;
+                self.screen.raw(&rows([&older]))?;
             }
             Err(error @ (CommandError::Unreachable(_) | CommandError::Denied(_))) => return Err(error),
             Err(error) => {
@@ -68,7 +68,7 @@ pub(crate) async fn run(screen: &Screen, SalvageArgs { files, yes, connection }:
         let mut pages = FilePages::new(&client, Listing::Lost);
         while let Some(page) = pages.next_page().await? {
             for file in &page.blobs {
-                salvage.file(&text_of(file, "id"), &name_of(file)).await?;
+                salvage.file(&printable(&file.id), &printable(&name_of(&file.file_name, &file.bucket, &file.key))).await?;
             }
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
-use serde_json::Value;
+use gossip_cdn_schema::status::{ScrubResponse, StatusResponse};
 
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
@@ -32,16 +32,17 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     client.success(client.write(Method::POST, "/scrub").send()).await?;
     let mut status = ended(screen, &client).await?;
     for _ in 0..REPLACED_WITHIN {
-        if number(&status, "damage", "missing") == 0 {
+        if status.damage.missing == 0 {
             break;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         status = client.json("/status").await?;
     }
-    let shown = serde_json::json!({ "scrub": status["scrub"], "damage": status["damage"] });
-    screen.line(&if json { shown.to_string() } else { summary(&status) })?;
+    let shown = serde_json::json!({ "scrub": status.scrub, "damage": status.damage });
+    screen.line(&if json { shown.to_string() } else { summary(&status.scrub) })?;
     let mut tally = Tally::default();
-    let (missing, records) = (number(&status, "damage", "missing"), number(&status, "scrub", "records_bad"));
+    let missing = status.damage.missing;
+    let records = status.scrub.records_bad;
     if missing > 0 {
         tally.add(CommandError::Failed(format!("{missing} payloads are damaged, and no other node has sent a good copy yet")));
     }
@@ -52,26 +53,21 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
 }
 
 /// Waits for the end of the scrub.
-async fn ended(screen: &Screen, client: &Client) -> Result<Value, CommandError> {
+async fn ended(screen: &Screen, client: &Client) -> Result<StatusResponse, CommandError> {
     loop {
-        let status = client.json::<Value>("/status").await?;
-        if status["scrub"]["running"] != true {
+        let status: StatusResponse = client.json("/status").await?;
+        if !status.scrub.running {
             return Ok(status);
         }
         if is_watched() {
-            screen.note(&summary(&status));
+            screen.note(&summary(&status.scrub));
         }
         tokio::time::sleep(ASK).await;
     }
 }
 
-fn number(status: &Value, part: &str, name: &str) -> u64 {
-    status[part][name].as_u64().unwrap_or_default()
-}
-
-fn summary(status: &Value) -> String {
-    let of = |name| number(status, "scrub", name);
-    format!("checked {} payloads, {}; {} damaged", of("payloads"), bytes(of("bytes")), of("bad"))
+fn summary(scrub: &ScrubResponse) -> String {
+    format!("checked {} payloads, {}; {} damaged", scrub.payloads, bytes(scrub.bytes), scrub.bad)
 }
 
 #[cfg(test)]
@@ -80,8 +76,7 @@ mod tests {
 
     #[test]
     fn what_a_scrub_found_is_said_in_a_line() {
-        let status = serde_json::json!({"scrub": {"payloads": 3, "bytes": 2048, "bad": 1}});
-        let said = summary(&status);
+        let said = summary(&ScrubResponse { payloads: 3, bytes: 2048, bad: 1, ..Default::default() });
         assert!(said.starts_with("checked 3 payloads, 2") && said.ends_with("; 1 damaged"), "{said}");
     }
 }

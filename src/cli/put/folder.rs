@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::is_page;
-use serde_json::Value;
 use tokio::task::spawn_blocking;
 
 use super::{AT_ONCE, UploadOrder, UploadSource, is_hidden_name, upload_one};
@@ -19,7 +18,7 @@ use crate::Outcome;
 use crate::bucket::{self, KeyRef};
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
-use crate::screen::{Screen, entries, printable, text_of};
+use crate::screen::{Screen, printable};
 use gossip_cdn_client::get::part::hash_of;
 
 /// The size and the BLAKE3 of the files that a bucket has already, by their paths in the folder.
@@ -46,7 +45,7 @@ impl FolderUpload<'_> {
             ));
         }
         let mut bucket = bucket::make(client, name, None).await?;
-        if bucket["site"] == true {
+        if bucket.site {
             return Err(CommandError::Conflict(format!("{name} is a site with releases; use `gossip-cdn publish FOLDER {name}`")));
         }
         // Only an upload tells how many copies there are.
@@ -57,15 +56,15 @@ impl FolderUpload<'_> {
         let deleted = if self.deletes { format!(", {} deleted", self.delete_others(client, &paths).await?) } else { String::new() };
         screen.note(&format!("{sent} uploaded, {} unchanged{deleted}", paths.len() - sent));
         let folder = KeyRef { bucket: name.clone(), key: self.to.prefix() };
-        if order.is_public && !bucket::is_public(&bucket, &folder.key) {
+        if order.is_public && !bucket.is_public(&folder.key) {
             bucket = bucket::configure(screen, client, &folder, Some(true), None).await?;
         }
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
-        let base = bucket::site::links(client, &bucket, None).into_iter().next().unwrap_or_else(|| text_of(&bucket, "url"));
+        let base = bucket::site::links(client, &bucket, None).into_iter().next().unwrap_or_else(|| printable(&bucket.url));
         screen.line(&(base + &escaped(&key)))?;
         let opens_without_list = self.is_one_file || paths.contains("index.html");
-        let is_public = bucket::is_public(&bucket, &key);
-        if !(is_public && (opens_without_list || bucket["listable"] == true)) && client.is_locked().await? {
+        let is_public = bucket.is_public(&key);
+        if !(is_public && (opens_without_list || bucket.listable)) && client.is_locked().await? {
             let path = printable(&format!("{name}/{key}"));
             screen.note(&match is_public {
                 true => format!("the files are public, but their list is not; `gossip-cdn bucket public {path} --list` publishes it"),
@@ -96,13 +95,15 @@ impl FolderUpload<'_> {
     }
 
     async fn present(&self, client: &Client, paths: &BTreeSet<&str>) -> Result<Present, CommandError> {
-        let (mut pages, prefix, mut present) = (self.to.pages(!self.is_one_file), self.to.prefix(), Present::new());
-        let read = |object: &Value| {
-            let path = object["key"].as_str()?.strip_prefix(&prefix).filter(|path| paths.contains(path))?;
-            Some((path.to_owned(), (object["size"].as_u64()?, text_of(object, "blake3"))))
-        };
+        let mut pages = self.to.pages(!self.is_one_file);
+        let prefix = self.to.prefix();
+        let mut present = Present::new();
         while let Some(page) = pages.next(client).await? {
-            present.extend(entries(&page, "objects").filter_map(read));
+            for object in page.read.objects {
+                if let Some(path) = object.key.strip_prefix(&prefix).filter(|path| paths.contains(path)) {
+                    present.insert(path.to_owned(), (object.size, object.blake3));
+                }
+            }
         }
         Ok(present)
     }

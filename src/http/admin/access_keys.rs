@@ -4,7 +4,9 @@ use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
-use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerResponse, SessionResponse};
+use gossip_cdn_schema::access::{
+    AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerKind, CallerResponse, KeyState, SessionResponse,
+};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::request::{Action, note};
@@ -115,10 +117,10 @@ pub(crate) async fn end_session(
 #[get("/-/whoami")]
 pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) -> HttpResponse {
     let (kind, id) = match &principal {
-        Principal::Admin | Principal::AdminSession => ("admin", service.settings.admin_key.as_ref().map(|key| key.id.clone())),
-        Principal::Root => ("root", service.settings.root_key.as_ref().map(|key| key.id.clone())),
-        Principal::Issued(key) => ("issued", Some(key.id.to_string())),
-        Principal::Everybody | Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_) => ("open", None),
+        Principal::Admin | Principal::AdminSession => (CallerKind::Admin, service.settings.admin_key.as_ref().map(|key| key.id.clone())),
+        Principal::Root => (CallerKind::Root, service.settings.root_key.as_ref().map(|key| key.id.clone())),
+        Principal::Issued(key) => (CallerKind::Issued, Some(key.id.to_string())),
+        Principal::Everybody | Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_) => (CallerKind::Open, None),
     };
     let may = principal.issued_key().map_or_else(|| vec![Right::Admin.name().to_owned()], permissions);
     HttpResponse::Ok().insert_header(NO_STORE).json(CallerResponse { kind, id, may })
@@ -139,9 +141,9 @@ fn describe(key: &IssuedKey, used: u64, validity: Result<(), Invalid>) -> Access
         used: key.bytes.map(|_| used),
         issuer: key.issuer.to_string(),
         state: match validity {
-            Ok(()) => "valid",
-            Err(Invalid::Expired(_)) => "expired",
-            Err(_) => "exposed",
+            Ok(()) => KeyState::Valid,
+            Err(Invalid::Expired(_)) => KeyState::Expired,
+            Err(_) => KeyState::Exposed,
         },
     }
 }

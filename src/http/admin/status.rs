@@ -52,7 +52,8 @@ fn epoch(told: &HistoryStatus, me: NodeId) -> EpochResponse {
             None => "none",
             Some(_) if told.epoch.voters.contains(&me) => "voter",
             Some(_) => "learner",
-        },
+        }
+        .to_owned(),
     }
 }
 
@@ -102,22 +103,20 @@ fn damage(store: &Store) -> Damage {
 fn misbehaviour(state: &State, told: &Status) -> Vec<Misbehaved> {
     let nodes = told.misbehaviour.iter().map(|((id, kind), count)| {
         let sender = (!id.0.is_nil()).then(|| id.to_string());
-        Misbehaved { sender, kind: kind.name(), count: *count }
+        Misbehaved { sender, kind: kind.name().to_owned(), count: *count }
     });
     let strangers = state.strangers.refused().into_iter().map(|((address, kind), count)| {
         let sender = address.map(|address| address.to_string());
-        Misbehaved { sender, kind: kind.name(), count }
+        Misbehaved { sender, kind: kind.name().to_owned(), count }
     });
     nodes.chain(strangers).collect()
 }
 
 /// The same, by kind alone.
 pub(crate) fn misbehaviour_by_kind(state: &State, told: &Status) -> BTreeMap<&'static str, u64> {
-    let mut kinds: BTreeMap<&'static str, u64> = gossip_cdn_protocol::io::Misbehaviour::ALL.iter().map(|kind| (kind.name(), 0)).collect();
-    for misbehaved in misbehaviour(state, told) {
-        *kinds.entry(misbehaved.kind).or_default() += misbehaved.count;
-    }
-    kinds
+    let all = misbehaviour(state, told);
+    let count = |name: &str| all.iter().filter(|misbehaved| misbehaved.kind == name).map(|misbehaved| misbehaved.count).sum();
+    gossip_cdn_protocol::io::Misbehaviour::ALL.iter().map(|kind| (kind.name(), count(kind.name()))).collect()
 }
 
 /// Shows the status of this node.
@@ -153,11 +152,11 @@ pub(crate) async fn status(
         cluster: told.cluster,
         standing,
         unready: super::readiness::obstacle(&ready, &service, &state).await?.map(|(state, _)| state),
-        reachability: told.reachability.name(),
+        reachability: told.reachability.into(),
         blocked_callers: told.blocked_callers.iter().map(ToString::to_string).collect(),
         uncallable: told.uncallable,
         exposed: service.settings.is_exposed,
-        version: env!("CARGO_PKG_VERSION"),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         protocol: wire::VERSION,
         incompatible: told.incompatible.iter().map(|(id, version)| (id.to_string(), *version)).collect(),
         incarnation: told.incarnation,
@@ -184,7 +183,7 @@ pub(crate) async fn status(
         epoch: epoch(&told.history, told.id),
         history: history(&told.history, &service.store)?,
         counters: named(&told.counters).into_iter().chain([("commits".to_owned(), service.store.commits())]).collect(),
-        transfers: transfers(&service.store.traffic()).into_iter().map(|(name, _, value)| (name, value)).collect(),
+        transfers: transfers(&service.store.traffic()).into_iter().map(|(name, _, value)| (name.to_owned(), value)).collect(),
         damage: damage(&service.store),
         scrub: crate::admin::scrub::describe(state.scrub.state()),
         misbehaviour,

@@ -1,20 +1,20 @@
 //! Response types of `GET /-/sites`, which lists the host names that a node serves, with their recent traffic.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// For how many minutes a node keeps the traffic of a site.
 pub const MINUTES: usize = 60;
 
 /// The sites and the cached web servers of a node.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct SitesResponse {
     /// One entry for each host name, sorted by name.
     pub sites: Vec<SiteResponse>,
 }
 
 /// A host name, and what the node serves under it.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct SiteResponse {
     /// The host name. One that starts with `*.` stands for the previews of a site.
     pub name: String,
@@ -27,7 +27,7 @@ pub struct SiteResponse {
 }
 
 /// The traffic of a site in one minute.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Minute {
     /// All requests.
     pub requests: u64,

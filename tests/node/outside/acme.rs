@@ -42,7 +42,8 @@ impl Authority {
         resolver.args(["-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01=", "-management=127.0.0.1:0", &format!("-dns01={names}")]);
         pebble.args(["-strict", &format!("-dnsserver={names}"), "-config"]).arg(config);
         pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
-        let processes = [resolver, pebble].map(|mut command| command.stdout(Stdio::null()).spawn().expect("tests/run outside installs pebble"));
+        let processes =
+            [resolver, pebble].map(|mut command| command.stdout(Stdio::null()).spawn().expect("tests/run outside installs pebble"));
         let authority = Self { folder, processes, directory: format!("https://localhost:{}/dir", acme.port()), checked: checked.port() };
         eventually("the authority listens", || [acme, management, names].iter().all(|address| TcpStream::connect(address).is_ok()));
         fs::write(root, curl(&certificate, &[&format!("https://localhost:{}/roots/0", management.port())]).unwrap()).unwrap();

@@ -13,7 +13,8 @@ use crate::keys::{PICTURE, sign_in};
 /// The rules, as `npm ci` in `tests/page` installs them. `tests/run outside` calls it.
 pub fn rules() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("node_modules/axe-core/axe.min.js");
-    std::fs::read_to_string(&path).unwrap_or_else(|fault| panic!("{}: {fault}; run tests/run outside, or npm ci in tests/page", path.display()))
+    std::fs::read_to_string(&path)
+        .unwrap_or_else(|fault| panic!("{}: {fault}; run tests/run outside, or npm ci in tests/page", path.display()))
 }
 
 /// The violations on the page that is shown, as text.
