@@ -20,7 +20,7 @@ use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::PlacementResponse;
-use gossip_cdn_schema::status::StatusResponse;
+use gossip_cdn_schema::status::{JobState, StatusResponse};
 use serde_json::{Value, json};
 
 use super::client::Client;
@@ -142,7 +142,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
         Err(error) => findings.push(Finding::fault("members", error.to_string(), "see the other checks and the node's log")),
     }
     findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
-    findings.extend([exposed, plain_keys, certificate].into_iter().filter_map(|check| check(&status)));
+    findings.extend([exposed, plain_keys, certificate, failed_jobs].into_iter().filter_map(|check| check(&status)));
     findings
 }
 
@@ -222,6 +222,13 @@ fn certificate(status: &StatusResponse) -> Option<Finding> {
     status.lacks_certificate.then(|| Finding::warning("https", detail, remedy))
 }
 
+/// Reports the background jobs that have crashed.
+fn failed_jobs(status: &StatusResponse) -> Option<Finding> {
+    let failed = Vec::from_iter(status.jobs.iter().filter(|(_, state)| **state == JobState::Failed).map(|(name, _)| name.as_str()));
+    let detail = format!("these background jobs have crashed: {}", failed.join(", "));
+    (!failed.is_empty()).then(|| Finding::fault("jobs", detail, "restart the node, and report the error in its log as a bug"))
+}
+
 /// Warns if secrets have crossed a network unencrypted.
 fn plain_keys(status: &StatusResponse) -> Option<Finding> {
     let detail = format!("access keys were sent over plain HTTP, where others can read them (requests: {})", status.plain_keys);
@@ -293,6 +300,14 @@ mod tests {
         let verdicts = |status| [exposed(&status), plain_keys(&status)].map(|found| found.map(|finding| finding.verdict));
         assert_eq!(verdicts(StatusResponse { exposed: true, ..Default::default() }), [Some(Verdict::Warning), None]);
         assert_eq!(verdicts(StatusResponse { plain_keys: 2, ..Default::default() }), [None, Some(Verdict::Warning)]);
+    }
+
+    #[test]
+    fn only_a_job_that_has_crashed_is_a_fault() {
+        let verdict = |state| {
+            failed_jobs(&StatusResponse { jobs: [("scrub".into(), state)].into(), ..Default::default() }).map(|found| found.verdict)
+        };
+        assert_eq!([JobState::Running, JobState::Finished, JobState::Failed].map(verdict), [None, None, Some(Verdict::Fault)]);
     }
 
     #[test]

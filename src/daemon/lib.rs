@@ -1,7 +1,7 @@
 //! Startup and shutdown: wires a node together, and stops its components in the right order.
 //!
 //! Besides the HTTP workers, a node starts three threads: the store's writer, the driver (the event loop of the
-//! protocol core), and the transfer worker, which fetches payloads from peers. The writer starts another thread for
+//! protocol core), and one for the background jobs, such as transfers from peers. The writer starts another thread for
 //! each checkpoint, and the log has a thread of its own.
 //!
 //! After a signal, a node first waits for its load balancers, its requests and its copies ([`Shutdown`]). It then stops
@@ -16,6 +16,7 @@ pub mod config;
 mod demo;
 mod enrolment;
 mod https;
+mod jobs;
 mod open_files;
 mod origins;
 mod remote_tier;
@@ -23,7 +24,6 @@ mod restore;
 mod router;
 mod tls;
 
-use std::future::Future;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener};
 use std::path::{Path, PathBuf};
@@ -54,9 +54,10 @@ use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::auth::LinkAliases;
+use gossip_cdn_service::jobs::{JobStates, expire, expire_covered_payloads, expire_multipart_uploads};
 use gossip_cdn_service::shutdown::Shutdown;
 use gossip_cdn_service::sites::Sites;
-use gossip_cdn_service::{Service, Settings, jobs};
+use gossip_cdn_service::{Service, Settings};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Trimmer, Writer};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -68,6 +69,7 @@ use crate::acme::Certificates;
 use crate::address::{Advertised, Contacts};
 use crate::config::{LISTEN, NodeConfig};
 use crate::https::Https;
+use crate::jobs::Jobs;
 use crate::restore::marker::Marker;
 
 /// How long the remaining requests may take after the server has stopped accepting connections.
@@ -293,14 +295,10 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (handle, inbox) = driver::channel(store.clone());
     let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone(), handle.routes().clone());
     let arbiters = [Arbiter::new(), Arbiter::new()];
-    remote_tier::attach(config.remote_tier.as_ref(), &store, &arbiters[0].handle()).await?;
-    spawn_on(&arbiters[0].handle(), move || transfer_worker.run());
-    let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
-    spawn_on(&arbiters[0].handle(), move || scrubber.run());
-    let trimmer = Trimmer::new(store.clone());
-    spawn_on(&arbiters[0].handle(), move || trimmer.run());
-    let watched = store.clone();
-    spawn_on(&arbiters[0].handle(), move || watched.watch_payload_files());
+    let jobs = Jobs::new(arbiters[0].handle());
+    remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
+    jobs.spawn("transfers", move || transfer_worker.run());
+    let scrub = spawn_store_jobs(&jobs, &store, &config)?;
     let core = node::Config {
         bootstraps: config.bootstraps_in_use(credentials.is_some()).to_vec(),
         cluster: config.cluster.clone(),
@@ -320,31 +318,61 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let (archived, folder, joined) = (store.clone(), dir.clone(), handle.joined());
-    spawn_on(&arbiters[0].handle(), move || archive::run(archived, folder, joined));
+    jobs.spawn("message-archive", move || archive::run(archived, folder, joined));
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
-    settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &arbiters[0].handle())).unwrap_or_default();
+    settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &jobs)).unwrap_or_default();
     let tasks = TaskTracker::new();
     let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
     let cache = origins::open(&config, &dir, &store).await?;
-    let stores = (&store, scrub, Arc::clone(&cache));
+    let stores = (&store, scrub, jobs.states.clone(), Arc::clone(&cache));
     let (server, streams, service) = serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
     let shutdown = service().shutdown;
-    spawn_on(&arbiters[0].handle(), move || run_jobs(config, service, cache, renewed));
-    let expiring = store.clone();
-    spawn_on(&arbiters[0].handle(), move || jobs::expire_covered_payloads(expiring));
+    spawn_service_jobs(&jobs, config, &service, &cache, renewed);
     tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
     Ok(RunningNode { id, address, server, redirector, streams, shutdown, driver: handle, ended, tasks, arbiters, store, writer })
 }
 
-/// The background jobs that need the service or the HTTP cache.
-async fn run_jobs(config: NodeConfig, service: impl Fn() -> Service, cache: Arc<Cache>, renewed: Option<Arc<Certificates>>) {
-    let shared = Data::new(service());
-    if let Some(certificates) = renewed {
-        let (sites, cache) = (Arc::clone(&shared.sites), Arc::clone(&cache));
-        actix_rt::spawn(acme::run(certificates, service(), move || names_of_visitors(&sites, &cache)));
+/// Starts the background jobs that need only the store. Returns the handle of the scrub.
+fn spawn_store_jobs(jobs: &Jobs, store: &Store, config: &NodeConfig) -> Result<Scrub, StartError> {
+    let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
+    jobs.spawn("scrub", move || scrubber.run());
+    let trimmer = Trimmer::new(store.clone());
+    jobs.spawn("trim", move || trimmer.run());
+    let watched = store.clone();
+    jobs.spawn("payload-files", move || watched.watch_payload_files());
+    let expiring = store.clone();
+    jobs.spawn("overwritten-payloads", move || expire_covered_payloads(expiring));
+    Ok(scrub)
+}
+
+/// Starts the background jobs that need the service or the HTTP cache. Each makes a service of its own.
+fn spawn_service_jobs(
+    jobs: &Jobs,
+    config: NodeConfig,
+    service: &(impl Fn() -> Service + Clone + Send + 'static),
+    cache: &Arc<Cache>,
+    certificates: Option<Arc<Certificates>>,
+) {
+    let make = service.clone();
+    jobs.spawn("expiry", move || expire(make()));
+    let make = service.clone();
+    jobs.spawn("abandoned-uploads", move || expire_multipart_uploads(make()));
+    let make = service.clone();
+    jobs.spawn("domains", async move || make().follow_domains().await);
+    let make = service.clone();
+    let purged = Arc::clone(cache);
+    jobs.spawn("purges", async move || Worker::new(purged, Data::new(make())).follow_purges().await);
+    let configured = Arc::clone(cache);
+    jobs.spawn("origins", move || origins::reload(config, configured));
+    if let Some(certificates) = certificates {
+        let make = service.clone();
+        let cache = Arc::clone(cache);
+        jobs.spawn("certificates", move || {
+            let service = make();
+            let sites = Arc::clone(&service.sites);
+            acme::run(certificates, service, move || names_of_visitors(&sites, &cache))
+        });
     }
-    let worker = Worker::new(Arc::clone(&cache), Data::clone(&shared));
-    tokio::join!(Box::pin(jobs::expire(service())), worker.follow_purges(), origins::reload(config, cache), shared.follow_domains());
 }
 
 /// The host names of all sites and origins.
@@ -433,12 +461,6 @@ fn spawn_writer(run: impl FnOnce() -> Result<(), StoreError> + Send + 'static, v
     Ok(RunningWriter { thread, ended })
 }
 
-/// Runs a future that is not `Send` on an arbiter's thread.
-fn spawn_on<F: Future<Output = ()> + 'static>(arbiter: &ArbiterHandle, make: impl FnOnce() -> F + Send + 'static) {
-    let spawned = arbiter.spawn_fn(move || drop(actix_rt::spawn(make())));
-    debug_assert!(spawned, "a newly created arbiter accepts tasks");
-}
-
 /// Builds and runs a driver on an arbiter's thread. Returns when it is built. The receiver resolves when it has ended.
 async fn run_driver(
     arbiter: &ArbiterHandle,
@@ -447,7 +469,7 @@ async fn run_driver(
 ) -> Result<oneshot::Receiver<()>, StartError> {
     let (ready, is_ready) = oneshot::channel();
     let (end, ended) = oneshot::channel();
-    spawn_on(arbiter, move || async move {
+    let run = async move || {
         let driver = match build() {
             Ok(driver) => driver,
             Err(fault) => return drop(ready.send(Err(fault))),
@@ -458,7 +480,9 @@ async fn run_driver(
         drop(vital);
         // The receiver may be gone, because the node is stopping.
         end.send(()).ok();
-    });
+    };
+    let spawned = arbiter.spawn_fn(move || drop(actix_rt::spawn(run())));
+    debug_assert!(spawned, "a newly created arbiter accepts tasks");
     if let Ok(Err(fault)) = is_ready.await { Err(StartError::Unreadable(fault)) } else { Ok(ended) }
 }
 
@@ -482,7 +506,7 @@ fn serve(
     config: &NodeConfig,
     (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Arc<Certificates>>),
     settings: Settings,
-    (store, scrub, cache): (&Store, Scrub, Arc<Cache>),
+    (store, scrub, jobs, cache): (&Store, Scrub, JobStates, Arc<Cache>),
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
@@ -495,7 +519,7 @@ fn serve(
     let relay = Relay::new(driver.clone(), config.relay_rate);
     let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
     actix_rt::spawn(keep_standbys(own_key(store), driver.routes().clone(), relayed));
-    let state = Data::new(http::State::new(scrub, relay, certificate_expiry(certificate.clone(), renewed.clone())));
+    let state = Data::new(http::State::new(scrub, jobs, relay, certificate_expiry(certificate.clone(), renewed.clone())));
     let peers = Data::new(PeerContext::new(
         store.clone(),
         driver.clone(),

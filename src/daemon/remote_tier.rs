@@ -3,15 +3,15 @@
 #[cfg(feature = "object-store")]
 mod client;
 
-use actix_rt::ArbiterHandle;
 use gossip_cdn_store::Store;
 
 use super::StartError;
 use crate::config::RemoteTierConfig;
+use crate::jobs::Jobs;
 
-/// Attaches the remote tier, and runs its calls and its offloader on that arbiter.
+/// Attaches the remote tier, and runs its calls and its offloader as jobs.
 #[cfg_attr(not(feature = "object-store"), expect(unused_variables, reason = "this build refuses --payloads"))]
-pub(super) async fn attach(config: Option<&RemoteTierConfig>, store: &Store, arbiter: &ArbiterHandle) -> Result<(), StartError> {
+pub(super) async fn attach(config: Option<&RemoteTierConfig>, store: &Store, jobs: &Jobs) -> Result<(), StartError> {
     #[cfg(feature = "object-store")]
     if let Some(config) = config {
         use gossip_cdn_store::RemoteTierError;
@@ -22,9 +22,9 @@ pub(super) async fn attach(config: Option<&RemoteTierConfig>, store: &Store, arb
             StartError::Config(format!("--payloads: {fault}{hint}"))
         };
         let (remote_tier, calls) = client::BucketTier::new(config).map_err(|error| refused(RemoteTierError::Failed(error.to_string())))?;
-        super::spawn_on(arbiter, move || calls.run());
+        jobs.spawn("object-store", move || calls.run());
         let offloader = store.attach(std::sync::Arc::new(remote_tier)).await.map_err(refused)?;
-        super::spawn_on(arbiter, move || offloader.run());
+        jobs.spawn("offload", move || offloader.run());
         return Ok(());
     }
     if store.usage().remote.is_some() {

@@ -52,6 +52,7 @@ use gossip_cdn_server::request::metrics::RequestMetrics;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::{assets, endpoints, problem, request};
 use gossip_cdn_service::Error;
+use gossip_cdn_service::jobs::JobStates;
 use gossip_cdn_store::Scrub;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
@@ -85,6 +86,7 @@ pub struct State {
     /// Counts the uploads and messages that were aborted because they arrived too slowly.
     bodies_stalled: Counter,
     scrub: Scrub,
+    jobs: JobStates,
     relay: Arc<Relay>,
     /// The status reports of other nodes.
     reports: Reports,
@@ -93,9 +95,9 @@ pub struct State {
 
 impl State {
     /// The state of a node that starts now, and whose store has that scrub.
-    pub fn new(scrub: Scrub, relay: Arc<Relay>, certificate_expiry: CertificateExpiry) -> Self {
+    pub fn new(scrub: Scrub, jobs: JobStates, relay: Arc<Relay>, certificate_expiry: CertificateExpiry) -> Self {
         let (strangers, streams, requests, bodies_stalled, reports) = Default::default();
-        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, relay, reports, started: Instant::now() }
+        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, jobs, relay, reports, started: Instant::now() }
     }
 
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {

@@ -94,10 +94,24 @@ pub struct StatusResponse {
     pub damage: Damage,
     /// The progress or result of the latest scrub (integrity check).
     pub scrub: ScrubResponse,
+    /// The state of each background job, by its name.
+    pub jobs: BTreeMap<String, JobState>,
     /// Protocol violations by peers.
     pub misbehaviour: Vec<Misbehaved>,
     /// Free space on the disk that contains the data folder, or null if the operating system does not report it.
     pub disk: Option<Disk>,
+}
+
+/// The state of a background job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum JobState {
+    /// It works, or waits for work.
+    Running,
+    /// It has nothing more to do until the node's next start.
+    Finished,
+    /// It has crashed. A restart of the node starts it again.
+    Failed,
 }
 
 /// Where a node is, and whether its network accepts it.

@@ -1,8 +1,12 @@
-//! Background jobs that remove what has expired, and the payloads of overwritten versions.
+//! The states of all background jobs, and the jobs that remove abandoned uploads and the payloads of overwritten versions.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use gossip_cdn_schema::status::JobState;
 use gossip_cdn_store::Store;
+use parking_lot::Mutex;
 
 use crate::Service;
 use crate::lifecycle::{Lifecycle, expiry};
@@ -12,6 +16,22 @@ const ABANDONED: Duration = Duration::from_hours(7 * 24);
 /// How often the node looks for such uploads.
 const SWEEP: Duration = Duration::from_mins(1);
 
+/// The state of each background job that this node has started. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct JobStates(Arc<Mutex<BTreeMap<String, JobState>>>);
+
+impl JobStates {
+    /// Notes the state of the job with that name.
+    pub fn set(&self, name: &str, state: JobState) {
+        self.0.lock().insert(name.to_owned(), state);
+    }
+
+    /// All states, by the name of the job.
+    pub fn all(&self) -> BTreeMap<String, JobState> {
+        self.0.lock().clone()
+    }
+}
+
 /// Every second, removes the overwritten payloads that readers at other nodes no longer ask for.
 pub async fn expire_covered_payloads(store: Store) {
     loop {
@@ -20,14 +40,14 @@ pub async fn expire_covered_payloads(store: Store) {
     }
 }
 
-/// Deletes what has expired: multipart uploads, blobs, and the versions that lifecycle rules cover.
+/// Deletes the blobs that have expired, and the versions that lifecycle rules cover.
 pub async fn expire(service: Service) {
-    tokio::join!(expire_multipart_uploads(&service), expiry::run(&service));
+    expiry::run(&service).await;
 }
 
 /// Removes the multipart uploads that are abandoned, have expired or have lost their bucket, now and every minute.
-async fn expire_multipart_uploads(service: &Service) {
-    let Service { multipart: uploads, wall, .. } = service;
+pub async fn expire_multipart_uploads(service: Service) {
+    let Service { multipart: uploads, wall, .. } = &service;
     // Read the plans now, so that the first client need not wait for that.
     if let Err(error) = uploads.permits().await {
         tracing::warn!("cannot read the unfinished multipart uploads: {error}");

@@ -8,7 +8,6 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use actix_rt::ArbiterHandle;
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_runtime::driver::Handle;
@@ -17,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{RestoreError, is_backup};
 use crate::StartError;
+use crate::jobs::Jobs;
 
 const FILE_NAME: &str = "restored.json";
 const DRAFT_NAME: &str = "restored.json.new";
@@ -71,10 +71,10 @@ impl Marker {
     }
 
     /// Starts the task that waits until the node has caught up, removes the marker, and forgets the node's old ids.
-    pub(crate) fn watch(self, dir: &Path, driver: &Handle, arbiter: &ArbiterHandle) -> Unconfirmed {
+    pub(crate) fn watch(self, dir: &Path, driver: &Handle, jobs: &Jobs) -> Unconfirmed {
         let (dir, driver, unconfirmed) = (dir.to_owned(), driver.clone(), Unconfirmed::restored());
         let watched = unconfirmed.clone();
-        crate::spawn_on(arbiter, move || self.conclude(dir, watched, driver));
+        jobs.spawn("restore", move || self.conclude(dir, watched, driver));
         unconfirmed
     }
 

@@ -186,6 +186,7 @@ pub(crate) async fn status(
         transfers: transfers(&service.store.traffic()).into_iter().map(|(name, _, value)| (name.to_owned(), value)).collect(),
         damage: damage(&service.store),
         scrub: crate::admin::scrub::describe(state.scrub.state()),
+        jobs: state.jobs.all(),
         misbehaviour,
         disk: service.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve, headroom: disk.headroom }),
     };

@@ -6,6 +6,14 @@ use crate::api::expected::{PATH, assert_recent, keys};
 use gossip_cdn_cluster::{Network, Node, ROOT, alive, eventually, node_command, send};
 
 #[test]
+fn status_lists_the_background_jobs() {
+    let jobs = Node::alone().status()["jobs"].take();
+    for name in ["transfers", "scrub", "payload-files", "overwritten-payloads", "expiry", "abandoned-uploads", "domains", "purges"] {
+        assert_eq!(jobs[name], "running", "{name} in {jobs}");
+    }
+}
+
+#[test]
 fn status_has_the_fields_that_programs_rely_on() {
     let node = Node::alone();
     let empty = node.status();
