@@ -105,7 +105,7 @@ fn a_retry_gets_the_answer_of_its_first_attempt_whatever_was_written_since() {
     assert_held_by(&mut world, 3);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_crash_at_any_moment_leaves_one_decision_and_its_bytes() {
     for (millis, unsynced) in (0..16).flat_map(|millis| [(millis, Unsynced::Keep(0)), (millis, Unsynced::KeepAll)]) {
         let mut world = voters();

@@ -75,13 +75,13 @@ fn at_every_event(prepared: impl Fn() -> World, victim: impl Fn(&World) -> usize
     panic!("the flow does not end");
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_steady_coordinator_dies_at_every_event() {
     let events = at_every_event(voters, |_| 0);
     assert!(events > 20, "only {events} events were tried");
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn who_takes_over_dies_at_every_event() {
     let prepared = || {
         let mut world = voters();
@@ -93,7 +93,7 @@ fn who_takes_over_dies_at_every_event() {
     assert!(events > 20, "only {events} events were tried");
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_participant_dies_at_every_event() {
     let events = at_every_event(voters, |_| 1);
     assert!(events > 20, "only {events} events were tried");

@@ -8,13 +8,13 @@ fn held(figure: Figure) -> String {
     told
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn months_apart_and_years_away_lose_nothing_and_bring_nothing_back() {
     let told = held(Figure::Apart);
     assert!(told.lines().count() == 4 && told.lines().skip(1).all(|line| line.contains("nothing lost")), "{told}");
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn far_apart_messages_are_few_and_deliveries_quick() {
     let told = held(Figure::Batches);
     assert_eq!(told.matches(": met").count(), 5, "{told}");

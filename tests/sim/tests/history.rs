@@ -62,7 +62,7 @@ fn what_is_said_while_a_node_founds_its_history_is_taken() {
     assert_all_alike(&world);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn an_ordered_message_follows_the_causal_ones_before_it_though_there_was_no_history_yet() {
     for seed in 0..50 {
         let mut world = World::calm(seed, false);
@@ -150,7 +150,7 @@ fn a_copy_of_a_voters_disk_becomes_a_node_of_its_own_and_nothing_accepted_is_los
 
 /// There are too many nodes for a voter to tell them all. The others get a message as a rumor, or find it when they
 /// compare histories.
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn among_forty_nodes_rumors_and_comparisons_bring_everything_everywhere() {
     const NODES: usize = 40;
     let mut world = World::calm(1, false);
@@ -178,7 +178,7 @@ fn among_forty_nodes_rumors_and_comparisons_bring_everything_everywhere() {
     assert!(said > 16 && delivered + 2 >= said, "{delivered} of {said}");
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn messages_are_ordered_where_round_trips_or_disks_take_seconds() {
     let far = Model { latency: Latency::Constant(1_000_000), ..Model::default() };
     let slow = Model { fsync: 1_100_000, ..Model::default() };
@@ -198,7 +198,7 @@ fn messages_are_ordered_where_round_trips_or_disks_take_seconds() {
 }
 
 /// What the founder answered as delivered is delivered everywhere, and the others go on without it.
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_young_network_outlives_its_founder() {
     for (seed, age) in (0..200).flat_map(|seed| (1..=12).map(move |halves| (seed, Duration::from_millis(500 * halves)))) {
         let mut world = World::calm(seed, false);
@@ -250,7 +250,7 @@ fn who_starts_while_the_others_are_down_meets_them_soon_after_they_return() {
     }
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn in_an_idle_network_the_voters_are_not_asked_much_more_than_others() {
     let mut world = World::calm(1, false);
     (0..100).for_each(|_| _ = world.add());
@@ -265,7 +265,7 @@ fn in_an_idle_network_the_voters_are_not_asked_much_more_than_others() {
 }
 
 /// Whatever the sender had told when it died, the two others soon have the same.
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn of_three_nodes_the_last_gets_a_message_soon_though_its_sender_died() {
     for (after, channel) in (0..60).flat_map(|after| CHANNELS.map(|channel| (after, channel))) {
         let mut world = voters(3);
@@ -305,7 +305,7 @@ fn who_is_gone_or_forgotten_leaves_a_majority_to_the_others_and_votes_again_when
     }
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn who_is_only_said_to_be_forgotten_goes_on_voting() {
     let mut world = voters(4);
     world.let_lie(3, true);
@@ -319,7 +319,7 @@ fn who_is_only_said_to_be_forgotten_goes_on_voting() {
 }
 
 /// One of two voters stops, and two new nodes come.
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn of_two_voters_one_may_stop_and_messages_go_on() {
     for seed in 0..50 {
         let mut world = World::calm(seed, false);
@@ -350,7 +350,7 @@ fn of_two_voters_one_may_stop_and_messages_go_on() {
 }
 
 /// Of eight hosts one coordinates, six others vote, and one learns.
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_causal_message_follows_an_ordered_one_that_was_answered_just_before_a_crash() {
     let mut early = 0;
     for host in 0..8 {

@@ -2,7 +2,7 @@
 
 use gossip_cdn_sim::hostile::outlive;
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn no_lie_ends_a_node_or_holds_it_up() {
     let survived = outlive(1, 300_000, 2);
     assert!(survived.failures.is_empty(), "{:?}", survived.failures);

@@ -38,7 +38,7 @@ fn assert_at_rest(world: &mut World, within: u32) {
     assert_eq!(world.failure(), None);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn honest_nodes_never_doubt_each_other_keep_their_votes_and_deliver_at_once() {
     for seed in 1..=5 {
         let mut world = beset(seed, 2);
@@ -54,7 +54,7 @@ fn honest_nodes_never_doubt_each_other_keep_their_votes_and_deliver_at_once() {
     }
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_guest_with_three_times_as_many_nodes_does_not_keep_a_newcomer_waiting() {
     let mut world = beset(1, 12);
     (0..300).for_each(|seed| _ = world.write(0, Wish::put(None, seed, 100)));
@@ -83,7 +83,7 @@ fn a_guest_that_never_compares_its_records_does_not_keep_a_restarted_founder_wai
     assert!(!world.awaits_reconciliation(0));
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn more_forks_than_a_record_holds_leave_the_same_record_everywhere() {
     let mut world = beset(1, 0);
     HONEST.for_each(|host| world.fork_at(host, MAX_VERSIONS * 3 / 4));
@@ -102,7 +102,7 @@ fn a_guest_that_asks_for_ever_more_gets_its_allowance() {
     assert!((100..=601).contains(&world.counters(0).snapshot_pages_served), "{:?}", world.counters(0));
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn all_nodes_of_an_expelled_guest_are_out_two_seconds_later_and_after_a_cut_and_a_restart() {
     let mut world = beset(1, 2);
     let is_out = |world: &World, host| world.members(host).iter().filter(|view| view.member.is_expelled()).count() == 3;

@@ -67,7 +67,7 @@ fn one_reachable_member_is_enough_even_if_it_is_a_guest() {
     assert_works(&mut world, 0..2);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_hidden_node_that_is_not_called_by_chance_never_counts_as_unreachable() {
     let mut world = network(12, 2..12, World::close);
     for _ in 0..3000 {

@@ -2,7 +2,7 @@
 
 use gossip_cdn_sim::releases::{Rule, simulate};
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn no_needed_file_is_deleted_and_each_rule_is_needed_for_that() {
     let releases: u64 = (1..=5000).map(|seed| simulate(seed, None).unwrap()).sum();
     assert!(releases > 5000 * 10, "only {releases} releases");

@@ -143,7 +143,7 @@ fn a_crash_behind_the_record_leaves_both_though_nobody_was_told() {
     assert!((0..3).all(|host| world.holds_winner(host, blob(1))));
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_node_that_was_away_for_a_day_brings_nothing_deleted_back() {
     let mut world = network(3);
     (1..=20).for_each(|n| _ = write(&mut world, 0, Wish::put(Some(blob(n)), 1, 1000)));
@@ -302,7 +302,7 @@ fn assert_filled(world: &World, host: usize, blobs: u64) {
     }
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_newcomer_takes_each_record_about_once_from_several_peers() {
     let (hosts, blobs) = (5, 4000);
     let mut world = network(hosts);
@@ -324,7 +324,7 @@ fn a_newcomer_takes_each_record_about_once_from_several_peers() {
     assert_eq!(served.iter().sum::<u64>() - before.iter().sum::<u64>(), counted.snapshot_pages);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_newcomer_gets_everything_though_a_giver_dies() {
     let (hosts, blobs) = (3, 3000);
     let mut world = network(hosts);
@@ -348,7 +348,7 @@ fn a_newcomer_gets_everything_though_a_giver_dies() {
     assert!(counted.records_received <= blobs + 1024, "what was under way may come twice, but {} came", counted.records_received);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_newcomer_that_crashes_goes_on_where_it_was() {
     let (hosts, blobs) = (3, 8000);
     let mut world = network(hosts);
@@ -374,7 +374,7 @@ fn a_newcomer_that_crashes_goes_on_where_it_was() {
     assert!(taken + counted.records_received <= blobs * 115 / 100, "{taken} before and {} after", counted.records_received);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_newcomer_misses_nothing_of_what_its_peers_write_and_delete_meanwhile() {
     let (hosts, blobs) = (3, 6000);
     let mut world = network(hosts);

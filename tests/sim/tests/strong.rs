@@ -47,7 +47,7 @@ fn recover(world: &mut World, host: usize) {
     assert!(matches!(reply, Some(Reply::Recover(Ok(_)))), "{reply:?}, {:?}", world.failure());
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn seeds_pass_and_reach_the_rare_paths() {
     let outcomes = swarm(1, 40, &Settings::of_strong(), 2);
     let text = summary(&outcomes, "again");
@@ -57,7 +57,7 @@ fn seeds_pass_and_reach_the_rare_paths() {
     assert!(coverage().any(|seen| seen.skips > 0 && seen.catch_ups > 0) && coverage().any(|seen| seen.recoveries > 0), "{text}");
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn no_trap_springs_without_its_bug() {
     for trap in TRAPS {
         assert_eq!(trap.spring(false, false).failure, None, "{}", trap.plant);
@@ -98,7 +98,7 @@ fn a_newcomer_passes_over_the_slots_that_are_cut_and_lists_what_they_wrote() {
     assert_eq!((world.coverage().skips, world.counters(host).catch_ups), (1, 1));
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn lists_end_under_steady_writes_at_a_node_that_gossip_reaches_first() {
     let mut world = network(BRIEF);
     let mut lists = Vec::new();
@@ -294,7 +294,7 @@ fn four_laptops_that_fall_asleep_in_turn_leave_three_servers_their_majority() {
     assert_lists(&mut world, laptops[0], [Some(1), None, None]);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn no_acknowledged_or_locked_version_is_lost() {
     for seed in 1..=40 {
         let mut world = World::calm(seed, false);

@@ -6,7 +6,7 @@ use gossip_cdn_sim::report::{summary, swarm};
 use gossip_cdn_sim::story::STORIES;
 use gossip_cdn_sim::{Plant, Settings, simulate};
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn the_same_seed_gives_the_same_bytes_and_another_seed_gives_others() {
     let settings = Settings { trace: true, seconds: 20, ..Settings::default() };
     let once = simulate(5, &settings);
@@ -15,7 +15,7 @@ fn the_same_seed_gives_the_same_bytes_and_another_seed_gives_others() {
     assert_ne!(once.transcript, simulate(6, &settings).transcript);
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn seeds_pass_and_say_the_same_on_any_number_of_threads() {
     let outcomes = swarm(1, 12, &Settings::default(), 2);
     let text = summary(&outcomes, "again");
@@ -24,20 +24,20 @@ fn seeds_pass_and_say_the_same_on_any_number_of_threads() {
     assert_eq!(text, summary(&swarm(1, 12, &Settings::default(), 1), "again"));
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn every_planted_bug_is_caught() {
     for plant in Plant::all() {
         assert!(plant.caught().is_some(), "{plant} goes unnoticed for {ENOUGH} seeds");
     }
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_seed_with_too_few_writes_is_a_failure() {
     let outcome = simulate(1, &Settings { writes: 50, ..Settings::default() });
     assert!(outcome.failure.is_some_and(|failure| failure.starts_with("invalid seed")));
 }
 
-#[test]
+#[cfg_attr(feature = "long", test)]
 fn a_failure_comes_with_the_command_that_repeats_it() {
     let settings = Settings { plant: Some(Plant::DropTombstones), ..Settings::default() };
     let text = summary(&swarm(3, 1, &settings, 1), "sim --plant drop-tombstones");
