@@ -1,12 +1,11 @@
 //! The `bucket` command: lists, creates and removes buckets, and changes their settings.
 
-pub(crate) mod site;
 mod versions;
 
 use std::marker::PhantomData;
 use std::str::FromStr;
 
-use awc::http::Method;
+use awc::http::{Method, Uri};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_model::object::Object;
@@ -182,7 +181,7 @@ pub(super) async fn delete_keys(client: &Client, bucket: &str, keys: impl Iterat
     stream::iter(keys).map(&delete).buffer_unordered(16).try_collect().await
 }
 
-fn name(text: &str) -> Result<String, String> {
+pub(super) fn name(text: &str) -> Result<String, String> {
     Object::new(text, "").validate().map(|()| text.to_owned()).map_err(|bad| bad.to_string())
 }
 
@@ -394,6 +393,19 @@ pub(super) async fn configure(
     let [public, listable] = [public, listable].map(|value| value.map(|value| value.to_string()));
     let query = [("prefix", Some(target.prefix())), ("public", public), ("listable", listable)];
     change(screen, client, &target.bucket, &query).await
+}
+
+/// The addresses of a bucket's site or of a preview, with the scheme and the port of the client's node.
+pub(crate) fn links(client: &Client, bucket: &BucketResponse, preview: Option<&str>) -> Vec<String> {
+    let node: Uri = bucket.url.parse().unwrap_or_default();
+    let (scheme, port) = (node.scheme_str().unwrap_or(if client.node.is_https() { "https" } else { "http" }), node.port_u16());
+    let names = bucket.site_names.iter().filter_map(|name| match (name.strip_prefix('*'), preview) {
+        (None, None) => Some(name.to_owned()),
+        (Some(parent), Some(preview)) => Some(format!("{preview}{parent}")),
+        (Some(_), None) | (None, Some(_)) => None,
+    });
+    let (scheme, port) = if port == Some(443) { ("https", None) } else { (scheme, port) };
+    names.map(|name| printable(&format!("{scheme}://{name}{}/", port.map(|port| format!(":{port}")).unwrap_or_default()))).collect()
 }
 
 async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandError> {

@@ -11,6 +11,10 @@
 //! The variables of 3 and 5 are often set for other programs. So they are sent only to a node that has said that it is
 //! locked, and never if they hold a key of AWS itself.
 
+mod environment;
+mod local_node;
+pub(crate) mod logins;
+
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,12 +26,12 @@ use gossip_cdn_model::grant::KeyId;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_schema::access::AdminKeyResponse;
 
+use self::environment::variable;
+use self::logins::Logins;
 use super::address::{BlobName, NodeUrl};
 use super::client::Client;
 use super::connector::Pin;
 use super::error::CommandError;
-use super::local_node;
-use super::login::Logins;
 use super::screen::printable;
 
 /// How the ids of AWS's own keys begin.
@@ -106,12 +110,6 @@ pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Clien
         None => Ok(client.at(node)),
     };
     nodes.iter().map(at).collect()
-}
-
-/// The value of an environment variable, unless it is empty.
-#[expect(clippy::disallowed_methods, reason = "clap reads a variable only for a flag, and no flag may carry a secret")]
-pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Whether the server says that it is a locked node. If it does not answer, the command's own request reports that.

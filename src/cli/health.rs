@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::client::{Client, with_query};
 use super::error::CommandError;
-use super::list::rows;
+use super::screen::blobs::rows;
 use super::screen::{Screen, printable};
 
 /// How long to wait for a count in silence, and for the end of one that has already found files without a copy.

@@ -5,8 +5,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `credentials`, `login`, `local_node` | which node is called, which key is sent, and saved keys |
-//! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists, buckets and sites |
+//! | `credentials`, `login` | which node is called, which key is sent, and saved keys |
+//! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets and sites |
 //! | `network`, `doctor`, `placement` | members, diagnosis, replication settings |
 //! | `health`, `recover` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
@@ -25,7 +25,6 @@ mod error;
 mod get;
 mod health;
 mod list;
-mod local_node;
 mod login;
 mod messages;
 mod network;
@@ -36,10 +35,10 @@ mod put;
 mod recover;
 mod screen;
 mod shares;
+mod site;
 pub mod usage;
 
 use address::NodeUrl;
-use bucket::site;
 use clap::Subcommand;
 use credentials::Connection;
 use error::{CommandError, Tally};

@@ -13,6 +13,7 @@ use super::client::{Client, with_query};
 use super::credentials::Staleness;
 use super::error::{CommandError, Tally};
 use super::health::{self, Listing};
+use super::screen::blobs::{name_of, rows};
 use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 
@@ -136,28 +137,6 @@ fn json_entries(page: &BlobPage, continued: bool) -> String {
     let entries: Vec<String> = page.blobs.iter().map(|blob| blob.json.to_string()).collect();
     let comma = if continued && !entries.is_empty() { ",\n" } else { "" };
     format!("{comma}{}", entries.join(",\n"))
-}
-
-pub(super) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> String {
-    let row = |blob: &BlobResponse| {
-        vec![
-            blob.id.clone(),
-            blob.created.clone(),
-            blob.size.map(bytes).unwrap_or_default(),
-            blob.copies.map(|count| format!("{count} {}", if count == 1 { "copy" } else { "copies" })).unwrap_or_default(),
-            blob.media_type.clone().unwrap_or_default(),
-            name_of(&blob.file_name, &blob.bucket, &blob.key),
-        ]
-    };
-    table(&Vec::from_iter(blobs.into_iter().map(row)))
-}
-
-/// The file name of a blob, or its bucket and key.
-pub(super) fn name_of(file_name: &Option<String>, bucket: &Option<String>, key: &Option<String>) -> String {
-    match (bucket, key) {
-        (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
-        _ => file_name.clone().unwrap_or_default(),
-    }
 }
 
 pub(crate) async fn rm(screen: &Screen, arguments: RmArgs) -> Outcome {

@@ -4,6 +4,8 @@
 //! 2. Progress bars appear only on a terminal, on standard error, and never garble a line of output.
 //! 3. Control characters in untrusted text, especially file names, never reach a terminal.
 
+pub(crate) mod blobs;
+
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 

@@ -10,10 +10,10 @@
 //! | `/~OWNER/BUCKET/KEY` | a bucket of the given owner |
 
 use gossip_cdn_model::object::is_bucket_name;
-use percent_encoding::{AsciiSet, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::links::SEGMENT;
-
+/// The characters that stand unescaped in a segment of a path (RFC 3986 section 2.3).
+pub const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The first segments of routes. This list does not grow, because new routes begin with `/-/`.
 const ROUTES: [&str; 16] = [
     "blobs",

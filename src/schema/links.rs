@@ -5,14 +5,12 @@
 
 use gossip_cdn_model::ids::NameError;
 use gossip_cdn_model::{BlobId, Payload};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 
-use crate::keys;
+use crate::keys::{self, SEGMENT};
 
 /// What a blob has besides its payload. No link ends in such a name.
 const BESIDE: [&str; 3] = ["holders", "qr", "versions"];
-/// The characters that stand unescaped in a segment of a path (RFC 3986 section 2.3).
-pub const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The link of a blob, with the name of its file if it has one.
 pub fn link(origin: &str, blob: BlobId, file_name: Option<&str>) -> String {

@@ -9,7 +9,7 @@ use super::{FilePages, Listing};
 use crate::address::BlobName;
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
-use crate::list::{name_of, rows};
+use crate::screen::blobs::{name_of, rows};
 use crate::screen::{Screen, printable};
 use crate::{Connection, Outcome};
 

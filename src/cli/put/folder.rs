@@ -60,7 +60,7 @@ impl FolderUpload<'_> {
             bucket = bucket::configure(screen, client, &folder, Some(true), None).await?;
         }
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
-        let base = bucket::site::links(client, &bucket, None).into_iter().next().unwrap_or_else(|| printable(&bucket.url));
+        let base = bucket::links(client, &bucket, None).into_iter().next().unwrap_or_else(|| printable(&bucket.url));
         screen.line(&(base + &escaped(&key)))?;
         let opens_without_list = self.is_one_file || paths.contains("index.html");
         let is_public = bucket.is_public(&key);

@@ -6,7 +6,7 @@ mod release;
 
 use std::path::PathBuf;
 
-use awc::http::{Method, Uri};
+use awc::http::Method;
 use clap::Args;
 use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
 use gossip_cdn_schema::plural::counted;
@@ -16,7 +16,7 @@ use gossip_cdn_schema::time::rfc3339;
 
 use self::folder::Folder;
 use self::release::{Change, Source, read_head};
-use super::{KeyRef, name};
+use crate::bucket::{KeyRef, links, make, name};
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, bytes, printable, table};
@@ -88,7 +88,7 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     }
     let folder = Folder::read(screen, folder).await?;
     let client = if domain.is_empty() && remove_domain.is_empty() { connection.client().await? } else { connection.admin().await? };
-    let bucket = super::make(&client, &site, None).await?;
+    let bucket = make(&client, &site, None).await?;
     let is_site = bucket.site;
     if !is_site {
         check_new(&client, &site, preview.is_some()).await?;
@@ -155,19 +155,6 @@ async fn check_new(client: &Client, site: &str, is_preview: bool) -> Result<(), 
         return Ok(());
     };
     Err(CommandError::Conflict(format!("the bucket {site} {why}")))
-}
-
-/// The addresses of a bucket's site or of a preview, with the scheme and the port of the client's node.
-pub(crate) fn links(client: &Client, bucket: &BucketResponse, preview: Option<&str>) -> Vec<String> {
-    let node: Uri = bucket.url.parse().unwrap_or_default();
-    let (scheme, port) = (node.scheme_str().unwrap_or(if client.node.is_https() { "https" } else { "http" }), node.port_u16());
-    let names = bucket.site_names.iter().filter_map(|name| match (name.strip_prefix('*'), preview) {
-        (None, None) => Some(name.to_owned()),
-        (Some(parent), Some(preview)) => Some(format!("{preview}{parent}")),
-        (Some(_), None) | (None, Some(_)) => None,
-    });
-    let (scheme, port) = if port == Some(443) { ("https", None) } else { (scheme, port) };
-    names.map(|name| printable(&format!("{scheme}://{name}{}/", port.map(|port| format!(":{port}")).unwrap_or_default()))).collect()
 }
 
 pub(crate) async fn releases(screen: &Screen, ReleasesArgs { site, json, connection }: ReleasesArgs) -> Outcome {

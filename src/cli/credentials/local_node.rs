@@ -5,7 +5,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use super::credentials::variable;
+use super::environment::variable;
 
 /// The `EnvironmentFile` of the service. Only root and the service can read it.
 const SERVICE_SETTINGS: &str = "/etc/gossip-cdn/node.env";
@@ -13,7 +13,7 @@ const SERVICE_SETTINGS: &str = "/etc/gossip-cdn/node.env";
 const DEFAULT_URL: &str = "http://127.0.0.1:7701";
 
 /// The base URL of the node on this machine. A node with a certificate accepts plain HTTP from there too.
-pub(crate) fn url() -> String {
+pub(super) fn url() -> String {
     let of_service = |name: &str| value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, name);
     listen(variable).or_else(|| listen(of_service)).as_deref().and_then(url_of).unwrap_or_else(|| DEFAULT_URL.to_owned())
 }
