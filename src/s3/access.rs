@@ -8,7 +8,8 @@
 //!    within 15 minutes of the node's clock.
 //! 2. The `s3s` crate calls `get_secret_key` in this module to look up the secret of the request's access key.
 //! 3. `s3s` recomputes the signature (an HMAC of the canonical request) with that secret, and compares it with the
-//!    client's. Signed chunks of an `aws-chunked` body are verified later, as they arrive.
+//!    client's. Signed chunks of an `aws-chunked` body are verified later, as they arrive. A SigV2 signature gets this
+//!    far only after [`sigv2`] has verified it in constant time.
 //! 4. `s3s` calls `check` in this module, which maps the operation to the rights that it needs.
 //!    [`gossip_cdn_service::auth`] decides whether the client has those rights. An operation that needs the read right
 //!    also passes its read barrier here.
@@ -19,6 +20,8 @@
 //! signature. Unsigned requests, requests with a plain key (HTTP Basic or a bearer token), and requests signed with the
 //! publicly known key of an open node must pass the check against cross-site request forgery. An open node also checks
 //! the host name, to prevent DNS rebinding.
+
+pub(crate) mod sigv2;
 
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::scope::Right;

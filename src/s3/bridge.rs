@@ -27,6 +27,7 @@ use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
 use send_wrapper::SendWrapper;
 
+use super::access::sigv2;
 use super::checksums::NO_MEMORY;
 use super::errors::{ApiError, api_error, code_in};
 use super::frames::Reframer;
@@ -104,40 +105,42 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
         return Err(api_error!(InvalidRequest, "An OPTIONS request needs the header Access-Control-Request-Method."));
     }
     validation::validate(call)?;
-    if let Some(bucket) = validation::bucket_of_form(&call.request) {
-        // Whoever may post a form may learn why it was refused.
-        call.is_shared.set(true);
-        let answer = Box::pin(form::post_object(call, &bucket)).await;
-        if let Err(ApiError(error)) = &answer {
-            call.check_login(Some(error.code().as_str().to_owned())).await?;
+    let answer = match validation::bucket_of_form(&call.request) {
+        Some(bucket) => ask_form(call, &bucket).await,
+        None => {
+            Box::pin(call.check_plain_key()).await?;
+            ask_s3s(call).await
         }
-        call.answer.set(Some(answer?));
-        return Ok(s3s::HttpResponse::default());
+    };
+    match &answer {
+        Ok(answer) if answer.status().is_success() => {}
+        Ok(answer) => Box::pin(call.check_login(code_in(answer))).await?,
+        Err(ApiError(error)) => Box::pin(call.check_login(Some(error.code().as_str().to_owned()))).await?,
     }
-    Box::pin(call.check_plain_key()).await?;
+    answer
+}
+
+/// Stores the file of a form. The response is left in the call.
+async fn ask_form(call: &Call, bucket: &str) -> Result<s3s::HttpResponse, ApiError> {
+    // Whoever may post a form may learn why it was refused.
+    call.is_shared.set(true);
+    call.answer.set(Some(Box::pin(form::post_object(call, bucket)).await?));
+    Ok(s3s::HttpResponse::default())
+}
+
+async fn ask_s3s(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
+    let mut target = sigv2::verify(call).await?;
+    if let Some(query) = call.request.uri().query() {
+        target.extend(["?", query]);
+    }
     let api = Api(SendWrapper::new(Rc::clone(call)));
     let mut service = S3ServiceBuilder::new(api.clone());
     service.set_auth(api.clone());
     service.set_access(api.clone());
     service.set_host(api);
     service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
-    let (service, failed) = (service.build(), |error| Error::internal(format_args!("{error:?}")));
-    let target = call.request.uri().path_and_query().map_or("/", |target| target.as_str());
-    let mut answer = service.call(incoming(call, target)?).await.map_err(failed)?;
-    if let Some(target) = code_in(&answer).filter(|code| code == "SignatureDoesNotMatch").and_then(|_| as_boto3_signs(call)) {
-        answer = Box::pin(service.call(incoming(call, &target)?)).await.map_err(failed)?;
-    }
-    if !answer.status().is_success() {
-        Box::pin(call.check_login(code_in(&answer))).await?;
-    }
-    Ok(answer)
-}
-
-/// With SigV2, boto3 signs the path of a bucket with a final slash, but sends it without. Both mean the same.
-fn as_boto3_signs(call: &Call) -> Option<String> {
-    let (path, is_v2) = (call.request.path(), call.header("authorization").is_some_and(|text| text.starts_with("AWS ")));
-    let names_bucket = path.len() > 1 && path.matches('/').count() == 1 && validation::bucket_in_host(&call.request).is_none();
-    (is_v2 && names_bucket).then(|| format!("{path}/?{}", call.request.query_string()).trim_end_matches('?').to_owned())
+    let answer = service.build().call(incoming(call, &target)?).await;
+    answer.map_err(|error| Error::internal(format_args!("{error:?}")).into())
 }
 
 fn incoming(call: &Rc<Call>, target: &str) -> Result<s3s::HttpRequest, ApiError> {

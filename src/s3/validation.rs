@@ -88,7 +88,7 @@ pub fn may_be_forwarded(request: &HttpRequest) -> bool {
 /// Refuses what the node does not do, and signatures that do not cover enough.
 pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     let headers = call.request.headers();
-    if let Some(name) = ["content-type", "date", "x-amz-date"].into_iter().find(|name| headers.get_all(*name).count() > 1) {
+    if let Some(name) = ["content-md5", "content-type", "date", "x-amz-date"].into_iter().find(|name| headers.get_all(*name).count() > 1) {
         return Err(api_error!(InvalidArgument, "A request may have only one {name} header."));
     }
     if let Some((name, _)) =

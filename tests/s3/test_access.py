@@ -205,6 +205,24 @@ class Access(WithBucket):
         for malformed in ["AWS4-HMAC-SHA256", "AWS4-HMAC-SHA256 SignedHeaders=host;host"]:
             self.assertIn(b"AuthorizationHeaderMalformed", send("GET", self.url, headers={"Authorization": malformed}).data)
 
+    def test_version_2_covers_headers_and_parameters_in_both_styles_of_url(self):
+        s3, at = client(self.a.url, signature_version="s3"), {**self.at, "Key": "a b/ü+%"}
+        s3.put_object(**at, Body=b"1", ContentType="text/plain", Metadata={"b": "2", "a": "1"})
+        read = s3.get_object(**at, VersionId="null", ResponseContentType="text/a b")
+        self.assertEqual((read["Metadata"], read["ContentType"]), ({"a": "1", "b": "2"}, "text/a b"))
+        self.assertEqual(len(s3.list_objects(Bucket=self.bucket)["Contents"]), 1)
+        self.assertEqual(len(s3.get_bucket_acl(Bucket=self.bucket)["Grants"]), 1)
+        hosted = s3.generate_presigned_url("get_object", at).replace(f"/{self.bucket}", "", 1)
+        self.assertEqual(send("GET", hosted, headers={"Host": f"{self.bucket}.localhost"}).data, b"1")
+
+    def test_a_wrong_signature_of_version_2_is_refused_before_s3s_sees_the_request(self):
+        # s3s would first complain that the URL has expired, and that the name of the bucket is too short.
+        forger = client(self.a.url, secret="wrong", signature_version="s3")
+        expired = forger.generate_presigned_url("get_object", self.at, ExpiresIn=-5)
+        self.assertIn(b"SignatureDoesNotMatch", send("GET", expired).data)
+        self.refused("SignatureDoesNotMatch", forger.get_object, Bucket="b", Key="key")
+        self.refused("InvalidBucketName", client(self.a.url, signature_version="s3").get_object, Bucket="b", Key="key")
+
     def test_a_bucket_may_be_named_by_the_host_or_like_a_route(self):
         host = {"Host": f"{self.bucket}.localhost:1"}
         self.assertEqual(send("PUT", self.a.url + "/key", b"1", signed("PUT", self.a.url + "/key", host)).status, 200)

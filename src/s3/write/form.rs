@@ -27,6 +27,7 @@ use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize as _, Deserializer};
 
 use super::{described, put};
+use crate::access::sigv2;
 use crate::checksums::{CHECKSUM, Intake, cut};
 use crate::errors::{ApiError, api_error};
 use crate::{Call, validation, wall_time};
@@ -111,17 +112,13 @@ async fn verify_signature(call: &Call, fields: &Fields) -> Result<bool, ApiError
                 let signature = [region, service, end, policy]
                     .into_iter()
                     .fold(hmac_sha256(first.as_bytes(), date), |key, text| hmac_sha256(&key, text));
-                (sent, Sha256Digest(signature).to_string())
+                (sent, Secret::new(Sha256Digest(signature).to_string()))
             }
-            (Some(policy), None, Some((id, sent))) => {
-                let mac = Hmac::<sha1::Sha1>::new_from_slice(call.secret_of(id).await?.expose().as_bytes())
-                    .expect("HMAC takes keys of any length");
-                (sent, STANDARD.encode(mac.chain_update(policy).finalize().into_bytes()))
-            }
+            (Some(policy), None, Some((id, sent))) => (sent, sigv2::sign(&call.secret_of(id).await?, policy)),
             _ if UNCOVERED.iter().all(|name| *name == "submit" || field(name).is_none()) => return Ok(false),
             _ => return Err(api_error!(InvalidArgument, "A signed form needs a policy, an access key id and one signature.")),
         };
-    if Secret::new(expected).matches(sent) { Ok(true) } else { Err(ApiError::wrong_signature()) }
+    if expected.matches(sent) { Ok(true) } else { Err(ApiError::wrong_signature()) }
 }
 
 fn hmac_sha256(key: &[u8], text: &str) -> [u8; 32] {
