@@ -36,7 +36,7 @@ use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
-use super::{Api, Call, conditions, declared, forward, validation, xml};
+use super::{Api, Call, conditions, declared, forward, parameters, validation, xml};
 
 /// The only operations that a client without a key may call. What they ask for must also be public.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
@@ -136,12 +136,7 @@ impl Call {
             self.bucket_name.get_or_init(|| bucket.to_owned());
         }
         key.map(|key| self.key.get_or_init(|| key.to_owned()));
-        if ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"].contains(&operation) {
-            validation::check_plain(self)?;
-        }
-        if self.header("x-amz-expected-bucket-owner").is_some_and(|owner| Some(owner) != self.owner().id.as_deref()) {
-            return Err(api_error!(AccessDenied, "The bucket owner does not match the expected owner in the request."));
-        }
+        parameters::check(self, parameters::table::of(operation))?;
         // The node creates these buckets on first use. At the start it may not have heard yet that they exist.
         // An operation on an object leaves this to `Call::bucket`, so a read that finds its object reads no settings.
         for name in self.service.settings.buckets.iter().filter(|name| key.is_none() && bucket.is_none_or(|bucket| bucket == *name)) {

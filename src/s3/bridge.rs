@@ -54,7 +54,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         request: request.request().clone(),
         parameters: validation::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
         body: Body::new(request.request(), payload, service.settings.client_timeout),
-        xml: Cell::new(None),
+        xml: OnceCell::new(),
         service,
         guards,
         bucket_name: OnceCell::new(),
@@ -167,7 +167,7 @@ fn body_of(call: Rc<Call>) -> StreamingBlob {
     let mut reframer = Reframer::new(is_signed && call.header("x-amz-content-sha256") == Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER"));
     // `s3s` polls this stream after the access check, which may have received the body already.
     let receiver = Rc::clone(&call);
-    let received = stream::iter(iter::from_fn(move || receiver.xml.take().map(Ok)));
+    let received = stream::iter(iter::once_with(move || receiver.xml.get().cloned().map(Ok)).flatten());
     StreamingBlob::wrap(SendWrapper::new(received.chain(call.body.clone()).map(move |chunk| {
         let chunk = chunk.map_err(io::Error::other)?;
         call.buffered.update(|bytes| bytes + chunk.len());

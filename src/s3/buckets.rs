@@ -18,7 +18,7 @@ use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
-use super::{Answer, Call, REGION, timestamp};
+use super::{Answer, Call, REGION, tags, timestamp};
 
 /// Most buckets of a page, as in S3.
 const MAX_BUCKETS: usize = 10_000;
@@ -85,7 +85,8 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
     Object::new(name, "").validate().map_err(Error::Object)?;
     let (is_public, has_locks) =
         (call.wants_public(&BucketConfig::default())? == Some(true), input.object_lock_enabled_for_bucket == Some(true));
-    if is_public || has_locks {
+    let tags = tags::of_new_bucket(call)?;
+    if is_public || has_locks || tags.is_some() {
         call.may(Right::Admin, Resource::Bucket(name))?;
         call.audit(format!("public={is_public} lock={has_locks}"));
     }
@@ -93,10 +94,12 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
         acl::apply(config, is_public);
         config.versioning = has_locks.then_some(Versioning::Enabled);
         config.set_document(has_locks.then_some(&LockSettings::default()));
+        config.set_document(tags.as_ref());
     };
     if !call.service.buckets.make(&call.principal(), name, change).await? {
         let config = call.bucket(name).await?.config;
-        if is_public && !config.is_public("") || has_locks && config.document::<LockSettings>().is_none() {
+        let has_other_tags = tags.is_some() && tags != config.document();
+        if is_public && !config.is_public("") || has_locks && config.document::<LockSettings>().is_none() || has_other_tags {
             return Err(api_error!(BucketAlreadyOwnedByYou, "This bucket exists with other settings, which were not changed."));
         }
     }

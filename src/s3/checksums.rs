@@ -25,6 +25,8 @@ pub(super) const CHECKSUM: &str = "x-amz-checksum-";
 pub(super) const KIND: &str = "x-amz-checksum-type";
 pub(super) const FULL: &str = "FULL_OBJECT";
 pub(super) const COMPOSITE: &str = "COMPOSITE";
+/// The header with which SDKs name the algorithm of the checksum that they have computed.
+const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
 
 /// Why a body with large signed chunks was not read.
 pub(super) const NO_MEMORY: &str = "this client has used up its share of the memory for large signed chunks";
@@ -94,16 +96,52 @@ impl Algorithm {
         Self::ALL.into_iter().find(|algorithm| system_metadata.contains_key(algorithm.header()))
     }
 
-    /// The algorithm of the checksum that a request has, announces or asks for.
+    /// The algorithm of the checksum that a request has, announces or asks for. Fails if it has several checksums,
+    /// because only one would be verified.
     pub(super) fn of(call: &Call) -> Result<Option<Self>, ApiError> {
-        let sent = Self::ALL.into_iter().find(|algorithm| call.header(algorithm.header()).is_some());
-        let named = ["x-amz-trailer", "x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"].iter().find_map(|name| call.header(name));
-        let Some(name) = named.filter(|_| sent.is_none()).map(str::to_ascii_lowercase) else { return Ok(sent) };
-        let known = Self::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
-        known
-            .map(Some)
-            .ok_or_else(|| api_error!(InvalidRequest, "Unsupported checksum algorithm. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."))
+        let named = |header| requested(call, header).filter(|name| !name.is_empty()).map(Self::named).transpose();
+        let asked = named("x-amz-checksum-algorithm")?.or(named(SDK_ALGORITHM)?);
+        let announced = named("x-amz-trailer")?;
+        let is_sent = |algorithm: &Self| announced == Some(*algorithm) || requested(call, algorithm.header()).is_some();
+        let mut sent = Self::ALL.into_iter().filter(is_sent);
+        let first = sent.next();
+        if sent.next().is_some() {
+            return Err(api_error!(InvalidRequest, "A request may have only one x-amz-checksum- header or trailer."));
+        }
+        Ok(first.or(asked))
     }
+
+    /// The algorithm with that name, or with that header.
+    fn named(name: &str) -> Result<Self, ApiError> {
+        let name = name.to_ascii_lowercase();
+        let known = Self::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
+        known.ok_or_else(|| api_error!(InvalidRequest, "Unsupported checksum algorithm. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."))
+    }
+}
+
+/// A header about checksums, which may be in the query of a presigned URL.
+///
+/// By default, the AWS SDK for JavaScript puts the CRC32 of an empty body into every URL that it presigns for an
+/// upload. That says nothing about the body that will be sent, so it does not count.
+pub(super) fn requested<'a>(call: &'a Call, name: &str) -> Option<&'a str> {
+    let placeholder = [(SDK_ALGORITHM, "CRC32"), (Algorithm::Crc32.header(), "AAAAAA==")];
+    let is_placeholder = placeholder.iter().any(|(parameter, _)| *parameter == name)
+        && placeholder.iter().all(|(parameter, value)| call.parameter(parameter) == Some(value));
+    if is_placeholder { call.header(name) } else { call.wish(name) }
+}
+
+/// Compares the checksum of a body, given with the name of its header, with those in the request and in its trailers.
+pub(super) fn check_checksum(call: &Call, checksum: Option<&(String, String)>) -> Result<(), ApiError> {
+    let trailers = call.trailers.take().and_then(|trailers| trailers.take()).unwrap_or_default();
+    if let Some(other) = trailers.keys().find(|trailer| checksum.is_none_or(|(name, _)| trailer.as_str() != name)) {
+        return Err(api_error!(InvalidRequest, "The trailer {other} is not the checksum that x-amz-trailer names; nothing was written."));
+    }
+    let Some((name, sum)) = checksum else { return Ok(()) };
+    let is_missing = trailers.is_empty() && call.header("x-amz-trailer").is_some();
+    if is_missing || trailers.values().any(|sent| sent != sum) || requested(call, name).is_some_and(|sent| sent != sum) {
+        return Err(bad_digest(name));
+    }
+    Ok(())
 }
 
 /// Computes one checksum, or none.
@@ -145,7 +183,7 @@ pub(super) fn bad_digest(name: &str) -> ApiError {
 
 /// Compares the `Content-MD5` header, if there is one, with the body's MD5 in hexadecimal digits.
 pub(super) fn check_content_md5(call: &Call, md5: &str) -> Result<(), ApiError> {
-    let Some(sent) = call.header("content-md5") else { return Ok(()) };
+    let Some(sent) = call.wish("content-md5") else { return Ok(()) };
     let sent = STANDARD.decode(sent).ok().and_then(|sent| sent.try_into().ok()).map(u128::from_be_bytes);
     let sent = sent.ok_or_else(|| api_error!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
     if format!("{sent:032x}") == md5 { Ok(()) } else { Err(bad_digest("Content-MD5")) }
@@ -203,13 +241,7 @@ impl<'a> Intake<'a> {
         if call.header("x-amz-copy-source").is_none() {
             check_content_md5(call, &tag)?;
         }
-        if let Some((name, sum)) = &checksum {
-            let trailers = call.trailers.take().and_then(|trailers| trailers.take()).unwrap_or_default();
-            let sent = call.header(name).or_else(|| trailers.get(name)?.to_str().ok());
-            if sent.map_or(call.header("x-amz-trailer").is_some(), |sent| sent != sum) {
-                return Err(bad_digest(name));
-            }
-        }
+        check_checksum(call, checksum.as_ref())?;
         Ok(checksum.into_iter().chain([(TAG.to_owned(), tag)]).collect())
     }
 }

@@ -15,7 +15,7 @@ use s3s::{S3Response, dto};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
 
-use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Checksummer, FULL, KIND, hex, with_checksum};
+use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Checksummer, FULL, KIND, Metadata, hex, requested, with_checksum};
 use super::conditions::{condition, unwritten, write_options};
 use super::errors::{ApiError, api_error};
 use super::write::noted_tag;
@@ -56,14 +56,32 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
     if input.mpu_object_size.is_some_and(|announced| announced.try_into() != Ok(size)) {
         return Err(api_error!(InvalidRequest, "The parts total {size} bytes, which does not match x-amz-mp-object-size."));
     }
-    if let Some((algorithm, sum)) = Algorithm::ALL.iter().find_map(|algorithm| Some((algorithm, call.header(algorithm.header())?))) {
-        let kind = plan.object.system_metadata.remove(KIND).unwrap_or_else(|| if sum.contains('-') { COMPOSITE } else { FULL }.to_owned());
-        plan.object.system_metadata.retain(|name, _| !name.starts_with(CHECKSUM));
-        plan.object.system_metadata.extend([(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)]);
-    }
+    expect_checksum(call, &mut plan.object.system_metadata)?;
     let options = write_options(call, condition(call)?);
     let joining = join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal());
     call.service.multipart.complete(call.client(), (upload, lock), size, options, joining).await.map_err(|error| unwritten(call, error))
+}
+
+/// Notes in the metadata of the planned object which checksum the request expects. Fails if the request names an
+/// algorithm or a type of checksum that the object will not have.
+fn expect_checksum(call: &Call, planned: &mut Metadata) -> Result<(), ApiError> {
+    let algorithm = Algorithm::of(call)?;
+    let wanted_kind = call.wish(KIND).filter(|kind| !kind.is_empty());
+    if let Some(algorithm) = algorithm
+        && let Some(sum) = requested(call, algorithm.header())
+    {
+        let is_composite = sum.contains('-') || wanted_kind == Some(COMPOSITE);
+        let kind = planned.remove(KIND).unwrap_or_else(|| if is_composite { COMPOSITE } else { FULL }.to_owned());
+        planned.retain(|name, _| !name.starts_with(CHECKSUM));
+        planned.extend([(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)]);
+    }
+    let has_algorithm = algorithm.is_none() || algorithm == Algorithm::among(planned);
+    let has_kind = wanted_kind.is_none_or(|wanted| planned.get(KIND).is_some_and(|kind| kind.eq_ignore_ascii_case(wanted)));
+    if has_algorithm && has_kind {
+        Ok(())
+    } else {
+        Err(api_error!(InvalidRequest, "The upload was created with another algorithm or type of checksum."))
+    }
 }
 
 /// The parts that the client names, if they can make an object.

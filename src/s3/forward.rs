@@ -111,9 +111,7 @@ async fn forward(call: &Call, node: NodeId, target: Target) -> Option<HttpRespon
 
 /// The body of the request, for the other node.
 fn body_of(call: &Call) -> BoxBody {
-    let xml = call.xml.take();
-    call.xml.set(xml.clone());
-    match (xml, call.header("content-length").and_then(|length| length.parse().ok())) {
+    match (call.xml.get().cloned(), call.header("content-length").and_then(|length| length.parse().ok())) {
         (Some(xml), _) => BoxBody::new(xml),
         (None, Some(length)) => BoxBody::new(SizedStream::new(length, call.body.clone())),
         (None, None) if call.header("transfer-encoding").is_some() => BoxBody::new(BodyStream::new(call.body.clone())),

@@ -8,12 +8,13 @@
 //!    request, whatever its path: see [`is_s3`].
 //! 2. The response status is sent only after the operation has finished. In contrast, Amazon S3 may send 200 and then
 //!    an error, which some clients overlook.
-//! 3. An unsupported operation gets 501, and so does an unsupported option such as a client's own key.
+//! 3. An unsupported operation gets 501, and so does every S3 parameter that an operation has not declared.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `bridge`, `frames` | conversion between actix-web and `s3s` |
 //! | `validation`, `access`, `login` | request validation; signatures and access control; failed logins |
+//! | `parameters` | the headers, query parameters and XML elements that each operation understands |
 //! | `xml`, `caching` | digests of XML request bodies; what shared caches may store |
 //! | `buckets`, `list` | buckets with their ACLs, policies, CORS and lifecycle rules; lists of their keys |
 //! | `versions`, `tags` | versioning and object lock; tags |
@@ -37,6 +38,7 @@ mod layout;
 mod list;
 mod login;
 mod multipart;
+mod parameters;
 mod read;
 mod tags;
 mod validation;
@@ -85,7 +87,7 @@ struct Call {
     parameters: Vec<(String, String)>,
     body: Body,
     /// The body, if it is XML that has been received and verified.
-    xml: Cell<Option<Bytes>>,
+    xml: OnceCell<Bytes>,
     service: Data<Service>,
     guards: Data<Guards>,
     /// The bucket that the request names, once it is authorized.

@@ -20,8 +20,10 @@ pub(super) async fn create_multipart_upload(
     let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = input;
     let (mut object, media_type) = described(call, &bucket, &key).await?;
     if let Some(algorithm) = Algorithm::of(call)? {
-        object.system_metadata.insert(KIND.to_owned(), algorithm.multipart_kind(call.header(KIND))?.to_owned());
+        object.system_metadata.insert(KIND.to_owned(), algorithm.multipart_kind(call.wish(KIND))?.to_owned());
         object.system_metadata.insert(algorithm.header().to_owned(), String::new());
+    } else if call.wish(KIND).is_some_and(|kind| !kind.is_empty()) {
+        return Err(api_error!(InvalidRequest, "The header {KIND} needs x-amz-checksum-algorithm."));
     }
     let id = call.service.multipart.begin(&call.principal(), call.client(), object, media_type, call.now()).await?;
     let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(id.to_string()));

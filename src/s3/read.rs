@@ -116,7 +116,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
         (None, Some(number)) => part_of(found, number, &mut headers)?.unzip(),
         (Some(_), Some(_)) => return Err(api_error!(InvalidRequest, "A request cannot specify both a range and a part number.")),
     };
-    let is_wanted = range.is_none() && call.header("x-amz-checksum-mode").is_some();
+    let is_wanted = range.is_none() && call.wish("x-amz-checksum-mode").is_some();
     for (name, value) in
         checksum.as_ref().or(is_wanted.then_some(system_metadata)).into_iter().flatten().filter(|(name, _)| name.starts_with(CHECKSUM))
     {

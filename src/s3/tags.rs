@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::model::object::edit::Action;
 use gossip_cdn_service::buckets::documents::{Document as _, Tags};
 use gossip_cdn_service::objects::tags_of;
+use s3s::xml::Deserializer;
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error, missing};
@@ -39,6 +40,20 @@ pub(super) fn tag_set(tags: BTreeMap<String, String>) -> Vec<dto::Tag> {
 /// The entry of an object's system metadata for these tags; `None` if there are none.
 pub(super) fn entry(list: Vec<dto::Tag>) -> Result<Option<String>, ApiError> {
     Ok(Some(tags_in(list, MAX_OF_OBJECT)?).filter(|tags| !tags.0.is_empty()).and_then(|tags| serde_json::to_string(&tags).ok()))
+}
+
+/// The tags in the body of a CreateBucket request, which `s3s` does not know.
+pub(super) fn of_new_bucket(call: &Call) -> Result<Option<Tags>, ApiError> {
+    let Some(xml) = call.xml.get() else { return Ok(None) };
+    let mut list = Vec::new();
+    let parsed = Deserializer::new(xml).named_element("CreateBucketConfiguration", |configuration| {
+        configuration.for_each_element(|element, name| match name {
+            b"Tags" => element.list_content::<dto::Tag>("Tag").map(|tags| list.extend(tags)),
+            _ => element.text(|_| Ok(())),
+        })
+    });
+    parsed.map_err(|_| api_error!(MalformedXML, "A tag has one key and one value."))?;
+    Ok(Some(tags_in(list, MAX_OF_BUCKET)?).filter(|tags| !tags.0.is_empty()))
 }
 
 async fn set<T: Default>(call: &Call, (bucket, key, version): (&str, &str, Option<&str>), list: Vec<dto::Tag>) -> Answer<T> {

@@ -1,6 +1,6 @@
 //! Detects S3 requests and validates them before the `s3s` crate parses them.
 //!
-//! A request is rejected if it uses an unsupported feature, or if its signature omits a header that must be signed.
+//! A request is rejected if it is ambiguous, or if its signature omits a header that must be signed.
 //! [`crate::access`] describes how the signature itself is verified.
 
 use std::borrow::Cow;
@@ -14,20 +14,11 @@ use gossip_cdn_schema::keys::split;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::request::authorization::credential;
 
-use super::buckets::encryption;
 use super::errors::{ApiError, api_error};
 use super::{Call, seconds};
 
 /// Parameters that only S3 clients send.
 const PARAMETERS: [&str; 8] = ["X-Amz-Signature", "AWSAccessKeyId", "list-type", "location", "uploads", "uploadId", "versionId", "x-id"];
-/// The beginnings of headers that ask for something that a node does not do. A client must not believe that it was
-/// done.
-const UNMET: [&str; 5] =
-    ["x-amz-server-side-encryption-", "x-amz-copy-source-server-side", "x-amz-grant-", "x-amz-website-redirect", "x-amz-write-offset"];
-/// The beginnings of the headers that ask for something that a node does.
-const WISHES: [&str; 4] = ["x-amz-acl", "x-amz-object-lock-", "x-amz-server-side-encryption", "x-amz-tagging"];
-/// The beginnings of the parameters that a plain write or delete may have, in lower case.
-const PLAIN: [&str; 7] = ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];
 /// How far the date of a signed request may be from this node's clock, as in S3.
 const MAX_SKEW: Duration = Duration::from_mins(15);
 /// Longest life of a presigned URL, in seconds. S3 has the same limit for SigV4.
@@ -43,6 +34,11 @@ pub(super) fn parameters(request: &HttpRequest) -> impl Iterator<Item = (Cow<'_,
 
 /// Whether an S3 client sent the request, or a browser that is about to send one.
 pub fn is_s3(request: &HttpRequest) -> bool {
+    has_s3_marks(request) || bucket_in_host(request).is_some() || bucket_of_form(request).is_some()
+}
+
+/// Whether a request has a header or a query parameter that only S3 clients send.
+pub(super) fn has_s3_marks(request: &HttpRequest) -> bool {
     // CloudFront adds `x-amz-cf-id` to the requests of all clients, and `x-amz-meta-` is for plain uploads too.
     let is_amz = |name: &str| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && !name.starts_with("x-amz-meta-");
     let has_header = request.headers().iter().any(|(name, value)| match name.as_str() {
@@ -50,10 +46,7 @@ pub fn is_s3(request: &HttpRequest) -> bool {
         "access-control-request-headers" => value.to_str().is_ok_and(|names| names.contains("x-amz-")),
         name => is_amz(name) || name == "amz-sdk-invocation-id",
     });
-    has_header
-        || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
-        || bucket_in_host(request).is_some()
-        || bucket_of_form(request).is_some()
+    has_header || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
 }
 
 /// The bucket in a host name of the form `BUCKET.name`.
@@ -85,7 +78,7 @@ pub fn may_be_forwarded(request: &HttpRequest) -> bool {
     request.headers().contains_key("x-amz-copy-source") || parameters(request).any(|(name, _)| name == "uploadId" || name == "uploads")
 }
 
-/// Refuses what the node does not do, and signatures that do not cover enough.
+/// Refuses ambiguous requests, and signatures that do not cover enough.
 pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     let headers = call.request.headers();
     if let Some(name) = ["content-md5", "content-type", "date", "x-amz-date"].into_iter().find(|name| headers.get_all(*name).count() > 1) {
@@ -101,7 +94,6 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     if let Some((name, _)) = call.parameters.iter().find(|(name, _)| !seen.insert(name.as_str())) {
         return Err(api_error!(InvalidArgument, "A request may have only one {name:?} parameter."));
     }
-    check_wishes(call)?;
     if is_form(&call.request) && bucket_of_form(&call.request).is_none() {
         return Err(api_error!(MethodNotAllowed, "A form must be posted to the URL of its bucket."));
     }
@@ -109,27 +101,7 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     if is_form(&call.request) && !call.parameters.is_empty() {
         return Err(api_error!(InvalidArgument, "The URL of a form must have no query. Put these parameters into its fields."));
     }
-    let is_dropped = |(name, value): &&(String, String)| {
-        WISHES.iter().any(|start| name.to_ascii_lowercase().starts_with(start)) && call.wish(name) != Some(value)
-    };
-    if let Some((name, _)) = call.parameters.iter().find(is_dropped) {
-        return Err(api_error!(InvalidArgument, "Send {name:?} as a header, or sign the URL with AWS Signature Version 4."));
-    }
     check_signature(call)
-}
-
-/// Refuses the headers and parameters that ask for something that the node does not do.
-pub(super) fn check_wishes(call: &Call) -> Result<(), ApiError> {
-    let mut names =
-        call.headers().keys().map(|name| name.to_string()).chain(call.parameters.iter().map(|(name, _)| name.to_ascii_lowercase()));
-    if let Some(name) = names.find(|name| UNMET.iter().any(|start| name.starts_with(start))) {
-        return Err(unmet(&name));
-    }
-    // The one class that there is keeps at least as many copies as reduced redundancy promises.
-    if call.wish("x-amz-storage-class").is_some_and(|class| !["", "STANDARD", "REDUCED_REDUNDANCY"].contains(&class)) {
-        return Err(api_error!(InvalidStorageClass, "The only storage class is STANDARD; nothing was changed."));
-    }
-    call.wish(encryption::HEADER).map_or(Ok(()), |algorithm| encryption::check(call, algorithm))
 }
 
 /// Refuses what a request may do only with a signature, or only with a stronger one.
@@ -141,16 +113,6 @@ pub(super) fn check_operation(call: &Call, operation: &str, is_signed: bool) -> 
         Some((name, _)) => Err(api_error!(InvalidRequest, "The parameter {name:?} is allowed only in a signed request.")),
         None => Ok(()),
     }
-}
-
-/// Refuses a plain write or delete with an unknown parameter. It stands for an operation that `s3s` does not know.
-pub(super) fn check_plain(call: &Call) -> Result<(), ApiError> {
-    let is_plain = |name: &str| PLAIN.iter().any(|start| name.starts_with(start)) && !name.ends_with("-source");
-    call.parameters.iter().find(|(name, _)| !is_plain(&name.to_ascii_lowercase())).map_or(Ok(()), |(name, _)| Err(unmet(name)))
-}
-
-fn unmet(name: &str) -> ApiError {
-    api_error!(NotImplemented, "This node does not support the header or parameter {name:?}; nothing was changed.")
 }
 
 fn check_signature(call: &Call) -> Result<(), ApiError> {

@@ -54,7 +54,7 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
         let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
         object.headers.extend((!codings.is_empty()).then(|| (name, codings.trim().to_owned())));
     }
-    match call.header("content-type").filter(|declared| !declared.is_empty()) {
+    match call.wish("content-type").filter(|declared| !declared.is_empty()) {
         None => Ok((object, media::media_type(None, Some(key))?)),
         Some(declared) if declared.len() <= MAX_TEXT && !declared.contains(char::is_control) => Ok((object, declared.to_owned())),
         Some(_) => {

@@ -1,4 +1,4 @@
-//! Receives the XML body of a request and verifies its digests, before the `s3s` crate parses it.
+//! Receives the XML body of a request and verifies its digests and its elements, before the `s3s` crate parses it.
 //!
 //! `s3s` ignores `Content-MD5` and the checksum headers of XML bodies. It also answers 500 if such a body is too large,
 //! incomplete or has the wrong SHA-256, and clients would retry the request.
@@ -8,8 +8,9 @@ use gossip_cdn_protocol::Sha256Digest;
 use s3s::crypto::{Checksum as _, Md5, Sha256};
 
 use super::Call;
-use super::checksums::{Algorithm, Checksummer, bad_digest, check_content_md5, cut, hex};
+use super::checksums::{Algorithm, Checksummer, bad_digest, check_checksum, check_content_md5, cut, hex};
 use super::errors::{ApiError, api_error};
+use super::parameters::{elements, table};
 
 /// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
 pub(super) const MAX_XML: usize = 4 << 20;
@@ -33,11 +34,15 @@ pub(super) async fn receive(call: &Call, operation: &str) -> Result<(), ApiError
     if operation != "CompleteMultipartUpload" {
         let mut checksummer = Checksummer::new(Algorithm::of(call)?);
         checksummer.update(&xml);
-        if let Some((name, _)) = checksummer.finish().filter(|(name, sum)| call.header(name).is_some_and(|sent| sent != sum)) {
-            return Err(bad_digest(&name));
-        }
+        check_checksum(call, checksummer.finish().as_ref())?;
     }
-    call.xml.set((!xml.is_empty()).then(|| xml.into()));
+    // A policy is JSON.
+    if operation != "PutBucketPolicy" {
+        elements::check(&xml, table::of(operation))?;
+    }
+    if !xml.is_empty() {
+        call.xml.get_or_init(|| xml.into());
+    }
     Ok(())
 }
 

@@ -33,7 +33,14 @@ impl Call {
 
     /// The same for a request that sets an ACL, which may also list its grants.
     fn sets_public(&self, config: &BucketConfig, policy: Option<dto::AccessControlPolicy>) -> Result<Option<bool>, ApiError> {
-        let Some(grants) = policy.map(|policy| policy.grants.unwrap_or_default()) else { return self.wants_public(config) };
+        let Some(policy) = policy else { return self.wants_public(config) };
+        if self.wish("x-amz-acl").is_some_and(|canned| !canned.is_empty()) {
+            return Err(api_error!(InvalidRequest, "A request may have a canned ACL or a list of grants, but not both."));
+        }
+        if policy.owner.and_then(|owner| owner.id).is_some_and(|id| !id.is_empty() && Some(id) != self.owner().id) {
+            return Err(api_error!(AccessDenied, "An ACL cannot change the owner."));
+        }
+        let grants = policy.grants.unwrap_or_default();
         let is_to = |grant: &dto::Grant, permission, is_meant: &dyn Fn(&dto::Grantee) -> bool| {
             grant.permission.as_ref().is_some_and(|given| given.as_str() == permission) && grant.grantee.as_ref().is_some_and(is_meant)
         };

@@ -30,7 +30,8 @@ use super::{described, put};
 use crate::access::sigv2;
 use crate::checksums::{CHECKSUM, Intake, cut};
 use crate::errors::{ApiError, api_error};
-use crate::{Call, validation, wall_time};
+use crate::parameters::{self, elements, table};
+use crate::{Call, wall_time};
 
 /// Most bytes of the fields before the file, names and values together. S3 allows 20 KB.
 const MAX_FIELDS: usize = 64 << 10;
@@ -51,10 +52,12 @@ pub(crate) async fn post_object(call: &Call, bucket: &str) -> Result<HttpRespons
     let is_signed = verify_signature(call, &fields).await?;
     let (least, most) = fields.get("policy").map_or(Ok((0, u64::MAX)), |policy| check_policy(policy, &fields, bucket, call.now()))?;
     call.admit_form(is_signed, bucket, &key).await?;
+    // A form has its parameters in its fields, so the request's own headers must not ask for anything.
+    parameters::check(call, &[])?;
     let headers = headers_of(&fields)?;
     call.form.get_or_init(|| headers);
     crate::conditions::check(call, "PostObject")?;
-    validation::check_wishes(call)?;
+    parameters::check(call, table::of("PostObject"))?;
 
     let size = Cell::new(0);
     let counted = file.map_err(malformed).map(|chunk| {
@@ -168,6 +171,7 @@ fn headers_of(fields: &Fields) -> Result<HeaderMap, ApiError> {
         let (name, value) = match name.as_str() {
             "acl" => ("x-amz-acl", value.clone()),
             "tagging" => {
+                elements::check(value.as_bytes(), table::of("PutObjectTagging"))?;
                 let tagging = dto::Tagging::deserialize(&mut Deserializer::new(value.as_bytes()));
                 let tags = tagging.map_err(|_| api_error!(MalformedXML, "The field tagging is not a valid Tagging document."))?.tag_set;
                 let pairs = tags.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default()));

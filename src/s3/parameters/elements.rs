@@ -1,0 +1,109 @@
+//! Checks an XML document against the elements that its operation understands.
+//!
+//! `s3s` skips some unknown elements, all text between elements, and CDATA sections. A lifecycle rule that lost its
+//! prefix that way would expire every object, so all three are refused.
+
+use quick_xml::Reader;
+use quick_xml::events::Event;
+
+use super::{Parameter, Parameters, Place, all, unsupported};
+use crate::errors::{ApiError, api_error};
+
+/// Refuses a document with anything but the declared elements. `s3s` checks the name of its root element.
+pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> {
+    let declared: Vec<&Parameter> = all(parameters).filter(|parameter| parameter.place == Place::Element).collect();
+    let mut reader = Reader::from_reader(xml);
+    reader.config_mut().expand_empty_elements = true;
+    // The paths of the open elements. That of the root element is empty. An unknown path ends the loop, so they are few.
+    let mut open: Vec<String> = Vec::new();
+    // The text since the last tag, with its references still escaped.
+    let mut text = String::new();
+    loop {
+        match reader.read_event().map_err(|_| api_error!(MalformedXML, "The request body is not well-formed XML."))? {
+            Event::Start(tag) => {
+                if !open.is_empty() {
+                    check_blank(&text)?;
+                }
+                let name = String::from_utf8_lossy(tag.name().into_inner());
+                let path = match open.last().map(String::as_str) {
+                    None => String::new(),
+                    Some("") => name.into_owned(),
+                    Some(parent) => format!("{parent}/{name}"),
+                };
+                if !open.is_empty() && !declared.iter().any(|element| is_within(element.name, &path)) {
+                    return Err(unsupported("XML element", &path));
+                }
+                open.push(path);
+                text.clear();
+            }
+            Event::End(_) => {
+                let path = open.pop().unwrap_or_default();
+                match declared.iter().find(|element| element.name == path) {
+                    Some(element) => element.check_value(&text)?,
+                    None => check_blank(&text)?,
+                }
+                text.clear();
+            }
+            Event::Text(piece) => text.push_str(&String::from_utf8_lossy(&piece)),
+            Event::GeneralRef(name) => text.extend(["&", &String::from_utf8_lossy(&name), ";"]),
+            Event::CData(_) => {
+                return Err(api_error!(NotImplemented, "This node does not support CDATA sections. Escape the text instead."));
+            }
+            Event::Empty(_) | Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) => {}
+            Event::Eof => return Ok(()),
+        }
+    }
+}
+
+/// Whether `path` is `ancestor`, or is below it.
+fn is_within(path: &str, ancestor: &str) -> bool {
+    path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Checks text that stands where only elements belong. Some encoders escape the line breaks there.
+fn check_blank(text: &str) -> Result<(), ApiError> {
+    if quick_xml::escape::unescape(text).is_ok_and(|text| text.trim().is_empty()) {
+        Ok(())
+    } else {
+        Err(api_error!(MalformedXML, "The request body has text where only elements are allowed."))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parameters::table;
+
+    fn verdict(operation: &str, xml: &str) -> String {
+        match check(xml.as_bytes(), table::of(operation)) {
+            Ok(()) => "accepted".to_owned(),
+            Err(ApiError(error)) => error.code().as_str().to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_filter_that_would_be_lost_is_refused() {
+        for (filter, expected) in [
+            ("<Filter>\n  <Prefix>a&amp;b/</Prefix>&#xA;<!-- logs --></Filter>", "accepted"),
+            ("<Filter/>", "accepted"),
+            ("<Filter><Prefix><![CDATA[logs/]]></Prefix></Filter>", "NotImplemented"),
+            ("<Filter><Suffix/></Filter>", "NotImplemented"),
+            ("<Filter><Pre>logs/</Pre></Filter>", "NotImplemented"),
+            ("<Filter><Prefix><Prefix>logs/</Prefix></Prefix></Filter>", "NotImplemented"),
+            ("<Filter>logs/</Filter>", "MalformedXML"),
+            ("<Filter>logs/<Prefix/></Filter>", "MalformedXML"),
+            ("<Filter></Prefix>", "MalformedXML"),
+        ] {
+            let xml = format!("<?xml version=\"1.0\"?>\n<LifecycleConfiguration><Rule>{filter}</Rule></LifecycleConfiguration>");
+            assert_eq!(verdict("PutBucketLifecycleConfiguration", &xml), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn an_element_may_ask_for_what_the_node_does_anyway() {
+        for (value, expected) in [("OFF", "accepted"), ("ON", "NotImplemented"), ("O<!-- -->N", "NotImplemented")] {
+            let xml = format!("<Retention><EventHold>{value}</EventHold></Retention>");
+            assert_eq!(verdict("PutObjectRetention", &xml), expected, "{value}");
+        }
+    }
+}
