@@ -59,6 +59,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         guards,
         bucket_name: OnceCell::new(),
         key: OnceCell::new(),
+        missing_source: OnceCell::new(),
         form: OnceCell::new(),
         told: RefCell::default(),
         access_key: OnceCell::new(),

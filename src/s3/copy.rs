@@ -101,7 +101,11 @@ pub(super) async fn find_source(call: &Call, source: &dto::CopySource) -> Result
         return Err(api_error!(NotImplemented, "The source of a copy must be a bucket and a key."));
     };
     call.may_read(Resource::Object(call.service.buckets.owner, bucket, key)).await?;
-    let found = find(call, bucket, key, version_id.as_deref()).await?;
+    let found = find(call, bucket, key, version_id.as_deref()).await;
+    if found.is_err() {
+        call.missing_source.get_or_init(|| source.clone());
+    }
+    let found = found?;
     check_conditions(call, &found).map(|()| found)
 }
 

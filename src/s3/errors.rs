@@ -6,9 +6,11 @@ use gossip_cdn_server::page::Text;
 use gossip_cdn_server::request;
 use gossip_cdn_service::{Error, ErrorKind};
 use http1::StatusCode;
+use s3s::dto::CopySource;
 use s3s::{S3Error, S3ErrorCode};
 
 use super::Call;
+use super::validation::is_for_other_service;
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -110,8 +112,15 @@ pub(super) fn code_in(answer: &s3s::HttpResponse) -> Option<String> {
 
 impl Call {
     /// Adds to an error document the elements that S3 sends with its code. Some clients depend on them.
+    /// The clients of STS and IAM need another root element instead.
     pub(super) fn detailed(&self, code: &str, xml: &str) -> String {
-        let (bucket, key) = (self.bucket_name.get().map(String::as_str), self.key.get().map(String::as_str));
+        if is_for_other_service(&self.request) {
+            return xml.replacen("<Error>", "<ErrorResponse><Error>", 1) + "</ErrorResponse>";
+        }
+        let (bucket, key, version) = match self.missing_source.get() {
+            Some(CopySource::Bucket { bucket, key, version_id }) => (Some(&**bucket), Some(&**key), version_id.as_deref()),
+            _ => (self.bucket_name.get().map(String::as_str), self.key.get().map(String::as_str), self.parameter("versionId")),
+        };
         let told = self.told.borrow();
         let size = told.iter().find_map(|(name, range)| range.strip_prefix("bytes */").filter(|_| *name == "content-range"));
         let (time, condition) = (
@@ -122,7 +131,7 @@ impl Call {
             "NoSuchBucket" | "BucketNotEmpty" | "BucketAlreadyOwnedByYou" | "InvalidBucketName" => &[("BucketName", bucket)],
             "NoSuchBucketPolicy" | "NoSuchCORSConfiguration" | "NoSuchLifecycleConfiguration" | "NoSuchTagSet" => &[("BucketName", bucket)],
             "NoSuchKey" => &[("Key", key)],
-            "NoSuchVersion" => &[("Key", key), ("VersionId", self.parameter("versionId"))],
+            "NoSuchVersion" => &[("Key", key), ("VersionId", version)],
             "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => &[("UploadId", self.parameter("uploadId"))],
             "InvalidRange" => &[("RangeRequested", self.header("range")), ("ActualObjectSize", size)],
             "PreconditionFailed" => &[("Condition", condition)],

@@ -94,6 +94,8 @@ struct Call {
     bucket_name: OnceCell<String>,
     /// The key that it names, likewise.
     key: OnceCell<String>,
+    /// The source of a copy, if it was not found. The error is then about the source.
+    missing_source: OnceCell<dto::CopySource>,
     /// The access key that the request names.
     access_key: OnceCell<KnownKey>,
     /// The sender, if it has sent its key in plain form instead of a signature.

@@ -73,6 +73,15 @@ pub(super) fn bucket_of_form(request: &HttpRequest) -> Option<String> {
     }
 }
 
+/// Whether a request is for an AWS service such as STS or IAM. Tools send those to the same endpoint as S3's.
+pub(super) fn is_for_other_service(request: &HttpRequest) -> bool {
+    let media_type = request.headers().get(header::CONTENT_TYPE);
+    request.method() == Method::POST
+        && request.path() == "/"
+        && media_type.is_some_and(|text| text.as_bytes().starts_with(b"application/x-www-form-urlencoded"))
+        && bucket_in_host(request).is_none()
+}
+
 /// Whether an S3 request is a copy, or about multipart uploads. Nodes forward only such requests to each other.
 pub fn may_be_forwarded(request: &HttpRequest) -> bool {
     request.headers().contains_key("x-amz-copy-source") || parameters(request).any(|(name, _)| name == "uploadId" || name == "uploads")
@@ -80,6 +89,9 @@ pub fn may_be_forwarded(request: &HttpRequest) -> bool {
 
 /// Refuses ambiguous requests, and signatures that do not cover enough.
 pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
+    if is_for_other_service(&call.request) {
+        return Err(api_error!(NotImplemented, "This node serves S3, but not STS or IAM. Issue keys with gossip-cdn key create."));
+    }
     let headers = call.request.headers();
     if let Some(name) = ["content-md5", "content-type", "date", "x-amz-date"].into_iter().find(|name| headers.get_all(*name).count() > 1) {
         return Err(api_error!(InvalidArgument, "A request may have only one {name} header."));

@@ -4,6 +4,9 @@ import io
 import json
 import zipfile
 
+import boto3
+from botocore.exceptions import ClientError
+
 from nodes import Node, WithBucket, client, post, send, signed
 
 
@@ -130,3 +133,13 @@ class Wishes(WithBucket):
         self.assertEqual((answer.status, answer.headers["Content-Range"]), (416, "bytes */0"))
         self.assertIn(b"<ActualObjectSize>0</ActualObjectSize>", answer.data)
         self.assertIn(b"<Message>", send("GET", self.url, None, signed("GET", self.url, secret="wrong")).data)
+
+    def test_the_error_of_a_copy_names_its_missing_source(self):
+        for source, named in [({"Key": "missing"}, {"Key": "missing"}), ({"Bucket": "missing"}, {"BucketName": "missing"})]:
+            with self.assertRaises(ClientError) as caught:
+                self.a.s3.copy_object(**self.at, CopySource=self.at | source)
+            self.assertLessEqual(named.items(), caught.exception.response["Error"].items())
+
+    def test_the_clients_of_sts_and_iam_can_read_their_refusal(self):
+        self.refused("NotImplemented", boto3.client("sts", endpoint_url=self.a.url).get_caller_identity)
+        self.refused("NotImplemented", boto3.client("iam", endpoint_url=self.a.url).list_users)
