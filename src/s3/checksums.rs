@@ -238,7 +238,7 @@ impl<'a> Intake<'a> {
         }
         let (tag, checksum) = (hex(self.md5), self.checksummer.finish());
         // The digests of a copy's request are those of its empty body.
-        if call.header("x-amz-copy-source").is_none() {
+        if call.header("x-amz-copy-source").is_none_or(str::is_empty) {
             check_content_md5(call, &tag)?;
         }
         check_checksum(call, checksum.as_ref())?;

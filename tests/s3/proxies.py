@@ -112,7 +112,7 @@ class Proxies(unittest.TestCase):
         # Unsigned S3 requests neither replace a site's page in the cache, nor keep a file there.
         s3.put_object(Bucket=self.bucket, Key="index.html", Body=b"home")
         node.ask("PATCH", f"/-/buckets/{self.bucket}?public=true&listable=true")
-        self.assertIn(b"<ListBucketResult", send("GET", f"{bucket}/", headers={"x-amz-a": "1"}).data)
+        self.assertIn(b"<ListBucketResult", send("GET", f"{bucket}/", headers={"x-amz-user-agent": "test"}).data)
         self.assertEqual(send("GET", f"{bucket}/", headers={"Accept": "text/html"}).data, b"home")
         self.assertEqual(send("GET", f"{bucket}/key?x-id=GetObject").data, CONTENT)
         node.ask("PATCH", f"/-/buckets/{self.bucket}?public=false")

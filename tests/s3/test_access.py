@@ -149,7 +149,7 @@ class Access(WithBucket):
     def test_only_multipart_operations_are_forwarded(self):
         self.a.s3.put_object(**self.at)
         self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
-        self.assertEqual(send("HEAD", f"{self.url}?uploadId={uuid.uuid4()}.{uuid.uuid4()}").status, 200)
+        self.assertEqual(send("HEAD", f"{self.url}?uploadId={uuid.uuid4()}.{uuid.uuid4()}").status, 501)
 
     def test_only_a_signed_request_overrides_response_headers(self):
         self.a.s3.put_object(**self.at)

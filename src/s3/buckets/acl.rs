@@ -44,7 +44,8 @@ impl Call {
         let is_to = |grant: &dto::Grant, permission, is_meant: &dyn Fn(&dto::Grantee) -> bool| {
             grant.permission.as_ref().is_some_and(|given| given.as_str() == permission) && grant.grantee.as_ref().is_some_and(is_meant)
         };
-        let (own, others): (Vec<_>, Vec<_>) = grants.iter().partition(|grant| is_to(grant, "FULL_CONTROL", &|to| to.id == self.owner().id));
+        let is_owner = |to: &dto::Grantee| to.type_.as_str() == dto::Type::CANONICAL_USER && to.id == self.owner().id;
+        let (own, others): (Vec<_>, Vec<_>) = grants.iter().partition(|grant| is_to(grant, "FULL_CONTROL", &is_owner));
         let is_supported = !own.is_empty() && others.iter().all(|grant| is_to(grant, "READ", &|to| to.uri.as_deref() == Some(EVERYBODY)));
         if is_supported { Ok(Some(!others.is_empty())) } else { Err(unsupported()) }
     }
