@@ -17,18 +17,16 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
-use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::link::{self, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::headers::{entity_tag, etag_of};
 use gossip_cdn_schema::keys::is_folder;
-use gossip_cdn_server::request::authorization::credential;
+use gossip_cdn_server::request::authorization::{credential, possible_credentials};
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
-use gossip_cdn_service::auth::{Exposure, Principal, Resource, SessionId};
+use gossip_cdn_service::auth::{Exposure, Principal, Resource};
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
@@ -240,16 +238,15 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
     Ok(principal)
 }
 
-/// Whether a request has a credential whose id marks it as a key of a network like this one. The id of the root key may
-/// be any word, so it counts only in a bearer token.
+/// Whether a request that is meant for another server has a key of a network like this one.
 pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> bool {
-    let Some(credential) = credential(request.headers()) else { return false };
     let is_bearer =
         request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"bearer"));
-    let is_root = |id| is_bearer && service.settings.root_key.as_ref().is_some_and(|key| key.id == id);
-    credential.split_once(':').is_some_and(|(id, _)| {
-        id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || SessionId::parse(id).is_some() || is_root(id)
-    })
+    let is_root_id = |id: &str| service.settings.root_key.as_ref().is_some_and(|key| key.id == id);
+    // An application has no such token, so it is refused whatever its secret is.
+    let is_root_token = |credential: &str| is_bearer && credential.split_once(':').is_some_and(|(id, _)| is_root_id(id));
+    let address = request::sender_of(request).address;
+    possible_credentials(request.headers()).any(|credential| is_root_token(&credential) || service.is_own_key(&credential, address))
 }
 
 #[cfg(test)]

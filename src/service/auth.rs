@@ -25,12 +25,14 @@
 //! | `sessions` | the short-lived keys of the console |
 //! | `versions`, `publishing`, `locks` | the further rights to make an object public, or to lock it |
 //! | `throttle` | the limit on failed logins |
+//! | `leaks` | keeping keys from the servers behind the HTTP cache |
 //! | `denial` | the error messages |
 
 mod aliases;
 mod credentials;
 mod denial;
 mod keys;
+mod leaks;
 mod links;
 mod locks;
 mod principal;

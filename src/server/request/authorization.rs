@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use actix_web::http::header::{self, HeaderMap};
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
 /// The `ID:SECRET` in `Authorization`, as a bearer token or as HTTP Basic (RFC 7617). Other schemes are meant for a proxy.
 pub fn credential(headers: &HeaderMap) -> Option<Cow<'_, str>> {
@@ -14,6 +14,20 @@ pub fn credential(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     }
     let pair = STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     String::from_utf8(pair).ok().map(Cow::Owned)
+}
+
+/// Each text in `Authorization` that another server could read as a key, whether or not [`credential`] would accept it:
+/// one for each line, without its scheme, and decoded if that is HTTP Basic.
+pub fn possible_credentials(headers: &HeaderMap) -> impl Iterator<Item = String> {
+    headers.get_all(header::AUTHORIZATION).map(|line| {
+        let line = String::from_utf8_lossy(line.as_bytes());
+        let (scheme, value) = line.split_once([' ', '\t']).unwrap_or(("", &line));
+        let value = value.trim();
+        match STANDARD_NO_PAD.decode(value.trim_end_matches('=')) {
+            Ok(pair) if scheme.eq_ignore_ascii_case("basic") => String::from_utf8_lossy(&pair).trim_end_matches(['\r', '\n']).to_owned(),
+            Ok(_) | Err(_) => value.to_owned(),
+        }
+    })
 }
 
 #[cfg(test)]
@@ -33,6 +47,15 @@ mod tests {
         }
         for other in ["", "Bearer", "Basic id:secret", "Digest aWQ6c2VjcmV0", "id:secret"] {
             assert_eq!(read(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_possible_credential_is_found_in_any_line_and_under_any_scheme() {
+        for value in ["Basic aWQ6c2VjcmV0", "BASIC\taWQ6c2VjcmV0Cg", "Basic id:secret", "Token  id:secret", "id:secret"] {
+            let request =
+                TestRequest::get().append_header((header::AUTHORIZATION, "Bearer a")).append_header((header::AUTHORIZATION, value));
+            assert_eq!(Vec::from_iter(possible_credentials(request.to_http_request().headers())), ["a", "id:secret"], "{value}");
         }
     }
 }

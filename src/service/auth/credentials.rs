@@ -20,6 +20,7 @@ use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
 
+use super::leaks::LeakGuard;
 use super::{Denial, Principal, SessionId, Throttle};
 use crate::{Error, Service};
 
@@ -60,13 +61,19 @@ pub struct AuthState {
     pub plain_keys: Counter,
     /// The failed logins.
     pub throttle: Throttle,
+    pub(super) leaks: LeakGuard,
 }
 
 impl AuthState {
     /// `failed_logins` is the limit for each address and minute.
     pub(crate) fn new(failed_logins: u32) -> Self {
-        let (signatures_verified, plain_keys) = Default::default();
-        Self { signatures: Cache::new(MAX_SIGNATURES), signatures_verified, plain_keys, throttle: Throttle::new(failed_logins) }
+        Self {
+            signatures: Cache::new(MAX_SIGNATURES),
+            signatures_verified: Counter::default(),
+            plain_keys: Counter::default(),
+            throttle: Throttle::new(failed_logins),
+            leaks: LeakGuard::new(),
+        }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Tests the guards of the cache, with harmless input: one test for each row of the table in proposal 0049.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, ROOT, alive, eventually, send, send_raw};
 
-use super::origin::{FRESH, NAME, Origin, get, get_with, how, purge};
+use super::origin::{FRESH, NAME, Origin, get, get_with, how, purge, try_ask};
 
 #[test]
 fn a_client_cannot_make_a_node_call_another_address() {
@@ -71,6 +73,38 @@ fn nobody_gets_anothers_page_and_no_secret_is_stored_or_passed_on() {
         get_with(&nodes[0], "/me", &[("authorization", &format!("Bearer {key}"))]).problem(400);
     }
     assert_eq!(origin.count(), before);
+}
+
+fn basic(pair: &str) -> String {
+    format!("Basic {}", STANDARD.encode(pair))
+}
+
+#[test]
+fn the_root_secret_is_not_passed_on_in_any_form() {
+    let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
+    let node = Node::locked_with(&["--origin", &origin.flag()]);
+    let (_, secret) = ROOT.split_once(':').unwrap();
+    for value in [basic(ROOT), basic(&format!("other:{secret}")), format!("Bearer {secret}"), format!("Token {ROOT}")] {
+        for method in ["GET", "POST"] {
+            try_ask(&node, method, "/-/purges", &[("authorization", &value)]).unwrap().problem(400);
+        }
+        get_with(&node, "/", &[("authorization", "Bearer first"), ("authorization", &value)]).problem(400);
+    }
+    assert_eq!(origin.count(), 0);
+}
+
+#[test]
+fn an_applications_user_may_have_the_root_keys_name_and_locks_nobody_out() {
+    let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
+    let node = Node::locked_with(&["--origin", &origin.flag(), "--failed-logins", "2"]);
+    let status = |pair: &str| get_with(&node, "/", &[("authorization", &basic(pair))]).status;
+    assert!((0..15).all(|_| status("root:the-users-password") == 200));
+    assert_eq!(status(ROOT), 400);
+    eventually("a client that guesses learns nothing more", || {
+        assert!((0..10).all(|guess| status(&format!("root:guess-{guess}")) == 200));
+        status(ROOT) == 200
+    });
+    assert_eq!(node.ask(ROOT, "GET", "/status").status, 200);
 }
 
 #[test]
