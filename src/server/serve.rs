@@ -13,6 +13,7 @@
 //! | any other state outside a request | `connection::MAX_IDLE` |
 
 mod connection;
+mod departure;
 mod framing;
 pub mod http2;
 mod pipeline;
@@ -48,6 +49,8 @@ use tokio_rustls::LazyConfigAcceptor;
 pub(crate) use self::connection::Connection;
 use self::connection::Connections;
 pub use self::connection::ResponseBody;
+pub use self::departure::Departure;
+use self::departure::Phase;
 use self::http2::Frames;
 use self::pipeline::Pipeline;
 pub use self::tunnels::{Relayed, Tunnels};
@@ -213,11 +216,13 @@ impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error =
                 () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
             }
         });
-        tokio::select! {
+        let served = tokio::select! {
             biased;
             () = connection.expired() => Ok(()),
             served = serving => served,
-        }
+        };
+        connection.departure.advance(Phase::Closed);
+        served
     }
 
     /// Finds out whether a client begins with TLS, and if so answers it.

@@ -25,6 +25,7 @@ use actix_web::web::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::departure::{Departure, Phase};
 use super::http2::{MAX_REQUESTS, Stalls};
 use super::read_ahead::ReadAhead;
 use super::{HEAD_TIMEOUT, KEEP_ALIVE};
@@ -71,6 +72,7 @@ pub(crate) struct Connection {
     /// The bytes that were read since then, up to the start of the current request.
     head_bytes: Cell<usize>,
     evicted: Notify,
+    pub(super) departure: Departure,
 }
 
 impl Connections {
@@ -131,6 +133,7 @@ impl Connection {
             since: Cell::new(Instant::now()),
             head_bytes: Cell::new(0),
             evicted: Notify::new(),
+            departure: Departure::new(),
         });
         if let Some(connections) = &connection.connections {
             connections.all.borrow_mut().push(Rc::downgrade(&connection));
@@ -139,8 +142,11 @@ impl Connection {
         connection
     }
 
-    /// Counts bytes that were read from the client.
+    /// Counts bytes that were read from the client. A read of none is the end of its stream.
     pub(super) fn on_read(&self, bytes: usize) {
+        if bytes == 0 {
+            self.departure.advance(Phase::HalfClosed);
+        }
         if let Some(connections) = self.connections.as_ref().filter(|_| self.requests.get() == 0) {
             self.head_bytes.update(|before| (before + bytes).min(MAX_HEAD_BYTES));
             connections.add(bytes);
@@ -168,6 +174,7 @@ impl Connection {
         tokio::select! {
             biased;
             () = self.evicted.notified() => tracing::debug!("closed a waiting connection, because there are too many"),
+            () = self.departure.reached(Phase::Abandoned) => tracing::debug!("closed a connection whose client has left"),
             () = idle => tracing::debug!("closed a connection that sent no complete request in time"),
         }
     }

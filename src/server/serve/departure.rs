@@ -1,0 +1,59 @@
+//! Lets a handler give up on a client that has closed its connection.
+//!
+//! The server does not end a request for that reason. In HTTP/1, the client may have closed only its own direction. In
+//! HTTP/2, each request has a task that outlives the connection.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use actix_web::HttpRequest;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::Connection;
+
+/// How far a connection is from its end. It only moves forward.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    Open,
+    /// The client sends nothing more.
+    HalfClosed,
+    /// A handler has asked the server to close the connection.
+    Abandoned,
+    Closed,
+}
+
+/// Follows the end of a connection. The default belongs to no connection, and its client never leaves.
+#[derive(Debug, Clone, Default)]
+pub struct Departure(Option<watch::Sender<Phase>>);
+
+impl Departure {
+    pub(super) fn new() -> Self {
+        Self(Some(watch::Sender::new(Phase::Open)))
+    }
+
+    /// The departure of the client that has sent a request.
+    pub fn of(request: &HttpRequest) -> Self {
+        request.conn_data::<Rc<Connection>>().map(|connection| connection.departure.clone()).unwrap_or_default()
+    }
+
+    /// Waits until the client has closed its direction, and then for `grace`. Then closes the connection, and returns
+    /// when nothing can be sent on it any more. To keep the connection, drop the future.
+    pub async fn close_after(&self, grace: Duration) {
+        self.reached(Phase::HalfClosed).await;
+        sleep(grace).await;
+        self.advance(Phase::Abandoned);
+        self.reached(Phase::Closed).await;
+    }
+
+    pub(super) fn advance(&self, next: Phase) {
+        if let Some(phase) = &self.0 {
+            phase.send_modify(|phase| *phase = next.max(*phase));
+        }
+    }
+
+    pub(super) async fn reached(&self, awaited: Phase) {
+        let Some(phase) = &self.0 else { return std::future::pending().await };
+        phase.subscribe().wait_for(|phase| *phase >= awaited).await.ok();
+    }
+}
