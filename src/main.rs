@@ -163,7 +163,7 @@ fn bootstrap(config: BootstrapConfig) -> i32 {
 }
 
 fn demo(config: DemoConfig) -> i32 {
-    let origin = config.origin.clone();
+    let origin = config.cached().map(|origin| origin.url);
     let announce = |demo: &daemon::RunningDemo| {
         let mut text = format!("listening on http://{} bootstrap\n", demo.bootstrap.address);
         for node in &demo.nodes {

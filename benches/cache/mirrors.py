@@ -12,6 +12,11 @@ from servers import NAME, Files, Nodes
 CONTROL = "Package: greeting\nVersion: 1\nArchitecture: all\nMaintainer: nobody\nDescription: greets\n"
 
 
+class Mirrors(Nodes):
+    def serves(self):
+        return "--mirror", f"{NAME}=http://{self.origin}"
+
+
 def run(*command):
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -52,7 +57,7 @@ def install(port):
 
 def mirrors():
     """apt and pip install through the cache"""
-    with Files() as origin, Nodes(origin) as nodes:
+    with Files() as origin, Mirrors(origin) as nodes:
         publish(origin.root / "mirror")
         install(nodes.ports[0])
         print("  both have installed from the mirror")

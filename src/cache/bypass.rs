@@ -3,13 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use actix_web::body::{BodyStream, BoxBody};
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{ConnectionType, StatusCode, Version};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::purge::PurgeTarget;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::timeout::ClientTimeout;
@@ -105,7 +104,8 @@ impl Request {
             let mut bytes = BytesMut::with_capacity(8 << 10);
             from_origin.read_buf(&mut bytes).await.map(|read| (read > 0).then(|| (bytes.freeze(), from_origin)))
         });
-        let mut accepted = respond(StatusCode::SWITCHING_PROTOCOLS, response.head.headers, BoxBody::new(BodyStream::new(to_client)));
+        let to_client = self.streamed(None, to_client.map_err(|_| CacheError::Truncated).boxed_local());
+        let mut accepted = respond(StatusCode::SWITCHING_PROTOCOLS, response.head.headers, to_client);
         accepted.headers_mut().insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         accepted.head_mut().set_connection_type(ConnectionType::Upgrade);
         accepted.head_mut().no_chunking(true);

@@ -2,7 +2,7 @@
 //!
 //! 1. All variants of a URL are one item of the [`Disk`], with their bodies if these are small. A larger body is a series
 //!    of slices, which are items of their own and may be missing.
-//! 2. An entry holds no URL and no header of a request, only their hashes.
+//! 2. An entry holds no URL and no header of a request, only their hashes and the [`Context`].
 //! 3. The item of a URL is read and changed under a lock, so the copy in memory is never older than the disk.
 
 use std::ops::Range;
@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 use crate::disk::{BLOCK, Disk};
 use crate::id::Id;
 use crate::rules::conditions::SLICE;
-use crate::rules::{Head, storing};
+use crate::rules::{Context, Head, storing};
 
 /// The largest body that is stored with its headers, in bytes.
 pub(crate) const MAX_INLINE: u64 = 128 << 10;
@@ -68,6 +68,7 @@ struct Row {
     status: u16,
     /// Each character of a value stands for one byte.
     headers: Vec<(String, String)>,
+    context: Context,
     times: (WallTime, WallTime),
     variant: Id,
     number: PurgeNumber,
@@ -104,9 +105,9 @@ impl Body {
 }
 
 impl Entry {
-    /// Whether it answers a request with those headers.
-    pub(crate) fn matches(&self, request: &HeaderMap) -> bool {
-        self.variant == storing::variant(&self.head.headers, request)
+    /// Whether it answers a request with those headers, in that context.
+    pub(crate) fn matches(&self, request: &HeaderMap, context: Context) -> bool {
+        self.variant == storing::variant(&self.head.headers, request) && storing::may_answer(&self.head, context)
     }
 
     pub(crate) fn slices(&self) -> Option<&Slices> {
@@ -128,6 +129,7 @@ impl Entry {
         Row {
             status: head.status.as_u16(),
             headers: head.headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect(),
+            context: head.context,
             times: (head.sent, head.received),
             variant: *variant,
             number: *number,
@@ -138,14 +140,15 @@ impl Entry {
     }
 
     /// Takes its inline body from the start of `bodies`.
-    fn from_row(Row { status, headers: lines, times, variant, number, targets, inline, slices }: Row, bodies: &mut Bytes) -> Option<Self> {
+    fn from_row(row: Row, bodies: &mut Bytes) -> Option<Self> {
+        let Row { status, headers: lines, context, times, variant, number, targets, inline, slices } = row;
         let mut headers = HeaderMap::with_capacity(lines.len());
         for (name, value) in lines {
             let value: Vec<u8> = value.chars().filter_map(|letter| letter.try_into().ok()).collect();
             headers.append(HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?);
         }
         let inline = (inline <= bodies.len()).then(|| bodies.split_to(inline))?;
-        let head = Head::new(StatusCode::from_u16(status).ok()?, headers, times.0, times.1);
+        let head = Head::new(StatusCode::from_u16(status).ok()?, headers, context, times.0, times.1);
         Some(Self { head, variant, number, targets, body: slices.map_or_else(|| Body::inline(inline), Body::Sliced) })
     }
 }
@@ -184,8 +187,8 @@ impl Entries {
         self.store.http_cache_allowance()
     }
 
-    /// The entry of a URL for a request with those headers. It counts as read again.
-    pub(crate) async fn find(self: &Arc<Self>, key: Id, request: &HeaderMap) -> Option<Arc<Entry>> {
+    /// The entry of a URL for a request with those headers, in that context. It counts as read again.
+    pub(crate) async fn find(self: &Arc<Self>, key: Id, request: &HeaderMap, context: Context) -> Option<Arc<Entry>> {
         if !self.disk.touch(key) {
             return None;
         }
@@ -193,7 +196,7 @@ impl Entries {
             Some(variants) => variants,
             None => self.locked(key, move |entries| entries.load(key)).await??,
         };
-        variants.iter().find(|entry| entry.matches(request)).cloned()
+        variants.iter().find(|entry| entry.matches(request, context)).cloned()
     }
 
     /// Stores an entry in place of the same variant, if `is_wanted` still holds under the lock of its URL.

@@ -3,16 +3,20 @@
 //! 1. A large body with a strong validator is *resumable*: its entry is stored at once, and its slices as they arrive.
 //!    Any other entry is stored only after its whole body.
 //! 2. A request for a range asks for the slices that the range touches.
+//! 3. A response below 500 replaces or removes the entry that could have answered its request. Otherwise an outage
+//!    would bring back a page that the origin has withdrawn.
 
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use gossip_cdn_platform::clock::random_bytes;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::entries::{Body, Entry, MAX_INLINE, Slices};
 use crate::fill::{Feeder, Follower, Next};
@@ -28,6 +32,8 @@ use crate::upstream::{Chunks, Response};
 const MAX_DEPTH: usize = 64;
 /// With less room than this, in bytes, a body that could not be fetched again is not worth the attempt.
 const MIN_ROOM: u64 = 4 << 20;
+/// How long a revalidation in the background reads a body, which may be an endless stream.
+const MAX_BACKGROUND: Duration = Duration::from_mins(1);
 
 /// One request to the home or the origin.
 pub(crate) struct Fetch {
@@ -85,12 +91,18 @@ impl Fetch {
     pub(crate) async fn run_in_background(self) {
         let entries = Arc::clone(&self.request.cache().entries);
         let Ok(Fetched::Entry(entry, Some(mut follower), _)) = self.run().await else { return };
-        let (mut position, limit) =
-            (0, if entry.slices().is_some_and(|slices| slices.validator.is_none()) { entries.allowance() / 4 } else { 0 });
-        while position < limit {
-            let Next::Bytes(bytes) = follower.read(position).await else { return };
-            position += bytes.len() as u64;
+        if entry.slices().is_none_or(|slices| slices.validator.is_some()) {
+            return;
         }
+        let reading = async {
+            let limit = entries.allowance() / 4;
+            let mut position = 0;
+            while position < limit {
+                let Next::Bytes(bytes) = follower.read(position).await else { return };
+                position += bytes.len() as u64;
+            }
+        };
+        timeout(MAX_BACKGROUND, reading).await.ok();
     }
 
     async fn send(&self) -> Result<Response, CacheError> {
@@ -124,7 +136,8 @@ impl Fetch {
             self.save(&entry).await;
             self.lead.land(Landing::Stored(Arc::clone(&entry), None));
         } else {
-            self.on_unstorable(&entry.head).await;
+            self.remember_unstorable(&entry.head);
+            self.remove_superseded(confirmation).await;
         }
         Fetched::Entry(entry, None, Status::REVALIDATED)
     }
@@ -134,13 +147,15 @@ impl Fetch {
             // It is in a coding of this client's choice. If it could have been stored, the next request gets plain bytes.
             match storing::may_store(&response.head, &self.request.headers) {
                 true => self.request.cache().flights.on_stored(self.request.kind()),
-                false => self.on_unstorable(&response.head).await,
+                false => self.remember_unstorable(&response.head),
             }
+            self.remove_superseded(&response.head).await;
             return Ok(Fetched::NotStored(response.into()));
         }
         let is_part = response.head.status == StatusCode::PARTIAL_CONTENT;
         let Some((head, range, slices)) = self.plan(&response) else {
-            self.on_unstorable(&response.head).await;
+            self.remember_unstorable(&response.head);
+            self.remove_superseded(&response.head).await;
             // The client has asked for other bytes than these.
             return if is_part && !self.is_direct {
                 Err(self.fail(CacheError::NotShared))
@@ -178,7 +193,7 @@ impl Fetch {
             head = conditions::whole(&head);
         }
         let is_get = !self.is_direct || request.method == Method::GET;
-        if !is_get || !storing::may_store(&head, &request.headers) || request.path.matches('/').count() > MAX_DEPTH {
+        if !is_get || !storing::may_store(&head, &request.headers) || request.url.path.matches('/').count() > MAX_DEPTH {
             return None;
         }
         let is_large = head.status == StatusCode::OK && length.is_some_and(|length| length > MAX_INLINE);
@@ -197,19 +212,25 @@ impl Fetch {
 
     /// Receives the body, and stores the entry afterwards unless it is resumable.
     async fn fill(self, entry: Arc<Entry>, mut feeder: Feeder, body: Chunks) {
-        let (entries, start) = (&self.request.cache().entries, feeder.received);
-        let end = feeder.receive(entries, body, start).await;
+        let entries = &self.request.cache().entries;
+        let start = feeder.received;
+        let fill = Arc::clone(&feeder.fill);
+        let end = fill.while_followed(feeder.receive(entries, body, start)).await;
         let is_at_end = end.is_ok() && entry.length().is_none_or(|length| length == feeder.received);
-        if let Some(slices) = entry.slices().filter(|_| is_at_end && feeder.is_storing()) {
-            let body = if slices.validator.is_none() && feeder.received <= MAX_INLINE {
-                Body::inline(feeder.next_slice().into())
-            } else {
-                feeder.store_slice(entries).await;
-                Body::Sliced(Slices { length: Some(feeder.received), ..slices.clone() })
-            };
-            if slices.validator.is_none() {
-                self.save(&Arc::new(Entry { body, ..Entry::clone(&entry) })).await;
+        match entry.slices() {
+            Some(slices) if is_at_end && feeder.is_storing() => {
+                let body = if slices.validator.is_none() && feeder.received <= MAX_INLINE {
+                    Body::inline(feeder.next_slice().into())
+                } else {
+                    feeder.store_slice(entries).await;
+                    Body::Sliced(Slices { length: Some(feeder.received), ..slices.clone() })
+                };
+                if slices.validator.is_none() {
+                    self.save(&Arc::new(Entry { body, ..Entry::clone(&entry) })).await;
+                }
             }
+            Some(slices) if slices.validator.is_none() => self.remove_superseded(&entry.head).await,
+            Some(_) | None => {}
         }
         feeder.finish(end);
     }
@@ -226,19 +247,25 @@ impl Fetch {
         self.request.cache().entries.save(self.request.key, Arc::clone(entry), move || !flight.is_void()).await;
     }
 
-    /// An error may pass, or may be one that this client has provoked. Any other response shows what the URL is now.
-    async fn on_unstorable(&self, head: &Head) {
-        let (request, cache) = (&self.request, self.request.cache());
+    /// Sends similar requests straight to the origin for a while, unless the response is an error that may pass, or
+    /// that this client has provoked.
+    fn remember_unstorable(&self, head: &Head) {
+        let request = &self.request;
         // The responses to a `HEAD` and to a range that the cache would not have asked for say nothing about other requests.
         let is_odd_part = head.status == StatusCode::PARTIAL_CONTENT && conditions::widened_range(&request.headers).is_none();
         let is_usual = !self.is_direct || request.method == Method::GET && !is_odd_part;
-        let is_about_url = is_usual && matches!(head.status.as_u16(), 200..304 | 307 | 308 | 404 | 410);
-        if is_about_url {
-            cache.flights.on_unstorable(request.kind(), request.now());
+        if is_usual && matches!(head.status.as_u16(), 200..304 | 307 | 308 | 404 | 410) {
+            request.cache().flights.on_unstorable(request.kind(), request.now());
         }
-        if is_about_url && !storing::is_personal(&request.headers) && cache.entries.disk.contains(request.key) {
-            let headers = request.headers.clone();
-            cache.entries.remove(request.key, move |entry| entry.matches(&headers)).await;
+    }
+
+    /// Removes the entries that could have answered this request, after a response that has not replaced them.
+    async fn remove_superseded(&self, response: &Head) {
+        let entries = &self.request.cache().entries;
+        if storing::supersedes(response) && entries.disk.contains(self.request.key) {
+            let headers = self.request.headers.clone();
+            let context = self.request.context;
+            entries.remove(self.request.key, move |entry| entry.matches(&headers, context)).await;
         }
     }
 }

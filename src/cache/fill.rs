@@ -2,18 +2,21 @@
 //!
 //! 1. A fill keeps pace with its fastest reader. It holds the bytes in memory until that reader has them and their
 //!    slice is on the disk, where slower readers find them.
-//! 2. When the last reader has left, it ends with the slice that it has begun, unless little is left of it.
+//! 2. When the last reader has left, it ends with the slice that it has begun, unless little is left of it. It gets
+//!    [`LINGER`] for that, however slow or silent the origin is.
 //! 3. Readers see the last bytes only after everything is stored. So a client's next request finds the entry.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::sleep;
 
 use crate::entries::Entries;
 use crate::id::Id;
@@ -25,6 +28,8 @@ use crate::upstream::Chunks;
 const READ_AHEAD: u64 = 256 << 10;
 /// A fill without readers goes on to its end if that is at most this many bytes away.
 const SHORT_REST: u64 = 4 << 20;
+/// How long a fill goes on without readers.
+const LINGER: Duration = Duration::from_secs(3);
 /// The most fills that collect a slice in memory. Further bodies are passed on without being stored.
 const MAX_STORING: usize = 256;
 
@@ -131,6 +136,24 @@ impl Fills {
 impl Fill {
     pub(crate) fn follow(self: &Arc<Self>) -> Follower {
         Follower { fill: Arc::clone(self), progress: self.progress.subscribe() }
+    }
+
+    /// Runs the work that feeds this fill, but for no longer than [`LINGER`] after its last reader has left.
+    pub(crate) async fn while_followed(&self, feeding: impl Future<Output = Result<(), CacheError>>) -> Result<(), CacheError> {
+        let abandoned = async {
+            loop {
+                self.progress.closed().await;
+                sleep(LINGER).await;
+                if self.progress.is_closed() {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            end = feeding => end,
+            () = abandoned => Err(CacheError::Truncated),
+        }
     }
 
     /// The position after the last byte that it brings.

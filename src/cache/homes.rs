@@ -16,11 +16,14 @@ use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::serve::Departure;
 use tokio::time::{sleep, timeout};
 
 use crate::Worker;
+use crate::departures::unless_departed;
 use crate::id::Id;
-use crate::request::{Request, Sender};
+use crate::origins::PublicUrl;
+use crate::request::{Message, Request, Sender};
 use crate::rules::forwarding::{self, BETWEEN_NODES};
 use crate::status::CacheError;
 use crate::upstream::{Response, SILENCE};
@@ -36,6 +39,8 @@ const INVALIDATION: Duration = Duration::from_secs(2);
 /// How often a node that waits for a home checks that it is alive.
 const LOOK: Duration = Duration::from_millis(250);
 
+/// Stands for the port of a URL that has none, in the description of a request.
+const NO_PORT: &str = "-";
 /// The values of [`BETWEEN_NODES`] in a response: it is the origin's; it cannot be shared; the origin is silent.
 const ANSWERED: &str = "answered";
 const NOT_SHARED: &str = "not-shared";
@@ -54,7 +59,7 @@ impl Request {
                 }
             };
             let answer = tokio::select! {
-                answer = self.call(&home, Method::GET, self.is_https, headers) => answer,
+                answer = self.call(&home, Method::GET, &self.url, headers) => answer,
                 () = suspected => None,
             };
             if answer.is_some() {
@@ -67,10 +72,11 @@ impl Request {
     /// Drops the URL here and at its home, for both schemes.
     pub(crate) async fn invalidate(&self) {
         let invalidate = async |is_https| {
-            let key = self.origin.key(&self.path, is_https);
+            let url = PublicUrl { is_https, ..self.url.clone() };
+            let key = self.origin.key(&url);
             // The home comes first, or this node could fetch the old response from it again.
             if let Some((_, home)) = self.homes(key).await.first() {
-                timeout(INVALIDATION, self.call(home, Method::DELETE, is_https, &HeaderMap::new())).await.ok();
+                timeout(INVALIDATION, self.call(home, Method::DELETE, &url, &HeaderMap::new())).await.ok();
             }
             self.cache().invalidate(key).await;
         };
@@ -93,15 +99,20 @@ impl Request {
     }
 
     /// `None` if the home does not help.
-    async fn call(&self, home: &Target, method: Method, is_https: bool, headers: &HeaderMap) -> Option<Result<Response, CacheError>> {
-        let (Worker { service, cache, .. }, key, sent) = (&**self.worker, self.origin.key(&self.path, is_https), self.now());
-        let description = format!("{} {is_https} {} {} {}", self.origin.name, key.0, cache.purges.read().fingerprint(), self.path);
+    async fn call(&self, home: &Target, method: Method, url: &PublicUrl, headers: &HeaderMap) -> Option<Result<Response, CacheError>> {
+        let Worker { service, cache, .. } = &**self.worker;
+        let port = url.port.map_or_else(|| NO_PORT.to_owned(), |port| port.to_string());
+        let key = self.origin.key(url).0;
+        let fingerprint = cache.purges.read().fingerprint();
+        let description = format!("{} {port} {} {key} {fingerprint} {}", self.origin.name, url.is_https, url.path);
+        let sent = self.now();
         let mut request = service.peers.request(method, self.worker.id(), home, PATH).timeout(SILENCE + INVALIDATION);
         *request.headers_mut() = headers.clone();
         let response = request.insert_header((BETWEEN_NODES, description)).send().await.ok()?;
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         match headers.get(BETWEEN_NODES)?.to_str().ok()? {
-            ANSWERED => Some(Ok(Response::new((status, &headers), (sent, self.now()), response))),
+            ANSWERED => Some(Ok(Response::new(self, sent, status, &headers, response))),
             NOT_SHARED => Some(Err(CacheError::NotShared)),
             TIMEOUT => Some(Err(CacheError::Timeout)),
             _ => None,
@@ -121,7 +132,8 @@ pub(crate) async fn answer(worker: Data<Worker>, call: &HttpRequest, caller: Tar
     if is_behind && !matches!(timeout(CATCH_UP, request.worker.exchange_purges(&caller, false)).await, Ok(Some(_))) {
         return Err(refusal("This node has not learned of all purges yet."));
     }
-    let (mut response, description) = match request.look_up().await {
+    let (mut response, description) = match unless_departed(&request.departure, request.look_up()).await.unwrap_or(Err(CacheError::Timeout))
+    {
         Ok((response, _)) => (response, ANSWERED),
         Err(CacheError::NotShared) => (HttpResponse::NoContent().finish(), NOT_SHARED),
         Err(CacheError::Timeout | CacheError::Busy) => (HttpResponse::NoContent().finish(), TIMEOUT),
@@ -136,10 +148,18 @@ pub(crate) async fn answer(worker: Data<Worker>, call: &HttpRequest, caller: Tar
 
 /// The request that a call describes, and the fingerprint of the caller's purges.
 fn parse(worker: Data<Worker>, call: &HttpRequest) -> Option<(Rc<Request>, u64)> {
-    let mut words = str::from_utf8(call.headers().get(BETWEEN_NODES)?.as_bytes()).ok()?.splitn(5, ' ');
-    let (origin, is_https) = (worker.cache.origin(words.next()?)?, words.next()?.parse().ok()?);
-    let (key, fingerprint) = (Id(words.next()?.parse().ok()?), words.next()?.parse().ok()?);
+    let mut words = str::from_utf8(call.headers().get(BETWEEN_NODES)?.as_bytes()).ok()?.splitn(6, ' ');
+    let origin = worker.cache.origin(words.next()?)?;
+    let port = match words.next()? {
+        NO_PORT => None,
+        port => Some(port.parse().ok()?),
+    };
+    let is_https = words.next()?.parse().ok()?;
+    let key = Id(words.next()?.parse().ok()?);
+    let fingerprint = words.next()?.parse().ok()?;
     let path = words.next().filter(|path| forwarding::is_plain_path(path.split('?').next().unwrap_or_default()))?.to_owned();
-    let request = Request::new(worker, origin, (Method::GET, path, is_https), (forwarding::end_to_end(call.headers()), None), Sender::Node);
+    let url = PublicUrl { is_https, port, path };
+    let message = Message { method: Method::GET, url, headers: forwarding::end_to_end(call.headers()), codings: None };
+    let request = Request::new(worker, origin, message, Sender::Node, Departure::of(call));
     (request.key == key).then_some((request, fingerprint))
 }

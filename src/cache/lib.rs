@@ -14,7 +14,9 @@
 //! | `request`, `lookup`, `reply`, `bypass` | the way of a request: its key, where its response comes from, and its form |
 //! | `flights`, `fetch` | sharing a fetch among requests; storing its response |
 //! | `fill`, `reader` | following a body while it arrives; fetching missing slices |
-//! | `homes`, `upstream`, `origins` | requests to other nodes and to origins; the limits and counters of an origin |
+//! | `homes`, `upstream`, `connections` | requests to other nodes and to origins; the pools and TLS for origins |
+//! | `origins` | the settings, limits and counters of an origin |
+//! | `departures` | ending the work for a client that has left |
 //! | `entries`, `disk`, `id` | what is stored, and its eviction |
 //! | `purges` | spreading and saving purges |
 //! | `compression` | brotli and gzip, for sites too |
@@ -22,6 +24,8 @@
 
 mod bypass;
 mod compression;
+mod connections;
+mod departures;
 mod disk;
 mod entries;
 mod fetch;
@@ -43,6 +47,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,10 +60,11 @@ use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::cache::CacheResponse;
-use gossip_cdn_server::guard::host_name;
+use gossip_cdn_server::guard::{host_name, host_port};
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::{identify, sender_of};
+use gossip_cdn_server::serve::Departure;
 use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::Service;
 use gossip_cdn_store::{HttpCache as _, Store};
@@ -67,18 +73,30 @@ use tokio::sync::watch;
 
 use self::compression::Compression;
 pub use self::compression::Content;
+use self::connections::Connections;
+use self::departures::unless_departed;
 use self::disk::Disk;
 use self::entries::Entries;
 use self::fill::Fills;
 use self::flights::Flights;
 use self::id::Id;
-pub use self::origins::Origin;
-use self::origins::Origins;
+pub use self::origins::{Origin, OriginConfig};
+use self::origins::{Origins, PublicUrl};
 use self::purges::PurgeLog;
-use self::request::{Request, Sender};
-use self::rules::{conditions, forwarding};
+use self::request::{Message, Request, Sender};
+use self::rules::conditions;
+use self::rules::forwarding::{self, Forwarded};
 use self::status::{Outcome, Status};
-use self::upstream::OriginClient;
+
+/// How a client's request is answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// By an entry or a fetch, whose response may be stored.
+    Lookup,
+    /// By the origin, and nothing is stored.
+    Bypass,
+    WebSocket,
+}
 
 /// The cache of a node, which all its workers share.
 pub struct Cache {
@@ -99,7 +117,7 @@ pub struct Worker {
     /// The cache.
     pub cache: Arc<Cache>,
     service: Data<Service>,
-    client: LazyCell<OriginClient>,
+    connections: LazyCell<Connections>,
 }
 
 impl Cache {
@@ -121,10 +139,10 @@ impl Cache {
         }))
     }
 
-    /// Replaces the origins. `urls` has their base URLs without a final slash, by host names in lowercase.
-    pub fn set_origins(&self, urls: BTreeMap<String, String>) {
+    /// Replaces the origins. `configs` has their settings, by host names in lowercase.
+    pub fn set_origins(&self, configs: BTreeMap<String, OriginConfig>) {
         let mut origins = self.origins.write();
-        *origins = origins::updated(&origins, urls);
+        *origins = origins::updated(&origins, configs);
         self.has_origins.store(!origins.is_empty(), Ordering::Relaxed);
         self.is_in_use.send_modify(|is_in_use| *is_in_use |= !origins.is_empty());
     }
@@ -165,7 +183,7 @@ impl Cache {
 impl Worker {
     /// The cache for the thread of that service.
     pub fn new(cache: Arc<Cache>, service: Data<Service>) -> Self {
-        Self { cache, service, client: LazyCell::new(OriginClient::new) }
+        Self { cache, service, connections: LazyCell::new(Connections::new) }
     }
 
     fn id(&self) -> NodeId {
@@ -175,15 +193,21 @@ impl Worker {
 
 /// Answers a client's request under the name of an origin.
 pub async fn serve(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
-    let request = parse(worker, origin, client)?;
-    let is_read = matches!(request.method, Method::GET | Method::HEAD);
-    let answer = if request.method == Method::GET && forwarding::is_websocket(client.headers()) {
-        Box::pin(request.tunnel(client, body)).await.map(|response| (response, Status::BYPASS))
-    } else if !is_read || bypass::has_body(client) || conditions::is_for_origin(&request.headers) {
-        Box::pin(request.bypass(client, body)).await.map(|response| (response, if is_read { Status::BYPASS } else { Status::METHOD }))
-    } else {
-        request.look_up().await
+    let route = Route::of(client);
+    let request = parse(worker, origin, client, route)?;
+    let answering = async {
+        match route {
+            Route::Lookup => request.look_up().await,
+            Route::Bypass => {
+                let status = if is_read(client) { Status::BYPASS } else { Status::METHOD };
+                Ok((Box::pin(request.bypass(client, body)).await?, status))
+            }
+            Route::WebSocket => Ok((Box::pin(request.tunnel(client, body)).await?, Status::BYPASS)),
+        }
     };
+    // A write goes on without its client anyway.
+    let departure = if request.method.is_safe() { request.departure.clone() } else { Departure::default() };
+    let answer = unless_departed(&departure, pin!(answering)).await.unwrap_or(Err(status::CacheError::Timeout));
     request.origin.count(answer.as_ref().map_or(Outcome::Error, |(_, status)| status.0));
     let (response, Status(_, status)) = answer.map_err(status::CacheError::problem)?;
     let mut response = request.worker.compress(client, response).await;
@@ -196,7 +220,23 @@ pub async fn serve(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpReque
     Ok(response)
 }
 
-fn parse(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest) -> Result<Rc<Request>, Problem> {
+impl Route {
+    fn of(client: &HttpRequest) -> Self {
+        if client.method() == Method::GET && forwarding::is_websocket(client.headers()) {
+            Self::WebSocket
+        } else if !is_read(client) || bypass::has_body(client) || conditions::is_for_origin(client.headers()) {
+            Self::Bypass
+        } else {
+            Self::Lookup
+        }
+    }
+}
+
+fn is_read(client: &HttpRequest) -> bool {
+    matches!(*client.method(), Method::GET | Method::HEAD)
+}
+
+fn parse(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest, route: Route) -> Result<Rc<Request>, Problem> {
     if client.method() == Method::CONNECT || !forwarding::is_plain_path(client.path()) {
         return Err(Problem::new(StatusCode::BAD_REQUEST, "bad-path", "The path must start with a slash, and cannot have a `..` segment."));
     }
@@ -207,16 +247,19 @@ fn parse(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest) -> Res
             "The origin of this host name leads back to the cache; check --origin.",
         ));
     }
-    let (address, is_https) = (sender_of(client).address, is_https(client));
-    let headers = forwarding::for_origin(client.headers(), &origin.name_header, address, is_https);
     let path = client.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
-    Ok(Request::new(
-        worker,
-        origin,
-        (client.method().clone(), path, is_https),
-        (headers, client.headers().get(header::ACCEPT_ENCODING).cloned()),
-        Sender::Client,
-    ))
+    let url = PublicUrl { is_https: is_https(client), port: host_port(client.head()), path };
+    let forwarded =
+        Forwarded { name: &origin.name_header, host: origin.public_host(&url), client: sender_of(client).address, is_https: url.is_https };
+    let mut headers = forwarding::for_origin(client.headers(), forwarded);
+    let mut codings = None;
+    if route == Route::Lookup {
+        forwarding::remove_overrides(&mut headers);
+        // The cache stores plain bytes, and compresses them itself.
+        codings = headers.remove(header::ACCEPT_ENCODING).next();
+    }
+    let message = Message { method: client.method().clone(), url, headers, codings };
+    Ok(Request::new(worker, origin, message, Sender::Client, Departure::of(client)))
 }
 
 /// Whether a request is one that the cache of another node has sent.

@@ -70,7 +70,7 @@ impl Request {
     }
 
     async fn attempt(self: &Rc<Self>, mode: Mode) -> Result<Answer, Setback> {
-        let found = self.cache().entries.find(self.key, &self.headers).await.filter(|entry| self.can_read(entry, None));
+        let found = self.cache().entries.find(self.key, &self.headers, self.context).await.filter(|entry| self.can_read(entry, None));
         if let Some(entry) = found.as_ref().filter(|entry| !self.is_purged(entry)) {
             match entry.head.reuse(&self.headers, self.now()) {
                 // The origin has refused this client the slices that the entry lacks.
@@ -147,7 +147,7 @@ impl Request {
 
     /// How to go on if this request cannot share the response to another one.
     fn obstacle(&self, entry: &Entry, fill: Option<&Arc<Fill>>) -> Option<Mode> {
-        if !entry.matches(&self.headers) || !self.cache().purges.read().allow_sharing(entry.number, &entry.targets) {
+        if !entry.matches(&self.headers, self.context) || !self.cache().purges.read().allow_sharing(entry.number, &entry.targets) {
             return Some(Mode::Shared(Some(storing::variant(&entry.head.headers, &self.headers))));
         }
         (!entry.head.is_fresh(self.now()) || !self.can_read(entry, fill)).then_some(Mode::Alone)

@@ -31,13 +31,32 @@ pub(crate) enum Lane {
     Passing,
 }
 
+/// The settings of an origin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OriginConfig {
+    /// The base URL of the server, without a final slash.
+    pub url: String,
+    /// Whether the server is a mirror: it gets its own name instead of the public one, and more of its responses are
+    /// shared.
+    pub is_mirror: bool,
+}
+
+/// A URL under the name of an origin, as a client has requested it.
+#[derive(Debug, Clone)]
+pub(crate) struct PublicUrl {
+    pub(crate) is_https: bool,
+    /// The port in `Host`, if there is one.
+    pub(crate) port: Option<u16>,
+    /// The path and the query, byte for byte.
+    pub(crate) path: String,
+}
+
 /// A host name, and the web server behind it.
 #[derive(Debug)]
 pub struct Origin {
     /// The host name that clients use, in lowercase.
     pub name: String,
-    /// The base URL of the server, without a final slash.
-    pub(crate) url: String,
+    pub(crate) config: OriginConfig,
     pub(crate) name_header: HeaderValue,
     /// For each [`Lane`], the permits to wait and those to run.
     lanes: [[Semaphore; 2]; 2],
@@ -52,25 +71,41 @@ pub struct Origin {
 /// The origins by their names.
 pub(crate) type Origins = BTreeMap<String, Arc<Origin>>;
 
-/// The origins for those base URLs, by name. An origin that has not changed keeps its counters and its limits.
-pub(crate) fn updated(old: &Origins, urls: BTreeMap<String, String>) -> Origins {
-    let origin = |(name, url): (String, String)| {
-        let kept = old.get(&name).filter(|origin| origin.url == url).cloned();
-        Some((name.clone(), kept.or_else(|| Origin::new(name, url).map(Arc::new))?))
+/// The origins with those settings, by name. An origin that has not changed keeps its counters and its limits.
+pub(crate) fn updated(old: &Origins, configs: BTreeMap<String, OriginConfig>) -> Origins {
+    let origin = |(name, config): (String, OriginConfig)| {
+        let kept = old.get(&name).filter(|origin| origin.config == config).cloned();
+        Some((name.clone(), kept.or_else(|| Origin::new(name, config).map(Arc::new))?))
     };
-    urls.into_iter().filter_map(origin).collect()
+    configs.into_iter().filter_map(origin).collect()
 }
 
 impl Origin {
-    fn new(name: String, url: String) -> Option<Self> {
-        let (name_header, (logged, requests, sent_requests, received_bytes)) = (HeaderValue::try_from(&name).ok()?, Default::default());
-        let lanes = [[MAX_ADMITTED, MAX_RUNNING]; 2].map(|limits| limits.map(Semaphore::new));
-        Some(Self { name, url, name_header, lanes, logged, requests, sent_requests, received_bytes })
+    fn new(name: String, config: OriginConfig) -> Option<Self> {
+        Some(Self {
+            name_header: HeaderValue::try_from(&name).ok()?,
+            name,
+            config,
+            lanes: [[MAX_ADMITTED, MAX_RUNNING]; 2].map(|limits| limits.map(Semaphore::new)),
+            logged: Mutex::default(),
+            requests: Default::default(),
+            sent_requests: AtomicU64::default(),
+            received_bytes: AtomicU64::default(),
+        })
     }
 
-    /// The key of a URL. The origin learns the client's scheme, so that is part of the key.
-    pub(crate) fn key(&self, path: &str, is_https: bool) -> Id {
-        Id::of([self.url.as_str(), if is_https { "https" } else { "http" }, &self.name, path])
+    /// The public name with the port of a URL, as in `Host`.
+    pub(crate) fn public_host(&self, url: &PublicUrl) -> HeaderValue {
+        let with_port = url.port.and_then(|port| HeaderValue::try_from(format!("{}:{port}", self.name)).ok());
+        with_port.unwrap_or_else(|| self.name_header.clone())
+    }
+
+    /// The key of a URL. The origin learns the client's scheme and port, so these are part of the key. So are the
+    /// settings, because what was stored under other rules must not be served.
+    pub(crate) fn key(&self, url: &PublicUrl) -> Id {
+        let OriginConfig { url: base, is_mirror } = &self.config;
+        let flags = [u8::from(*is_mirror), u8::from(url.is_https), u8::from(url.port.is_some())];
+        Id::of([base.as_bytes(), &flags, self.name.as_bytes(), &url.port.unwrap_or_default().to_le_bytes(), url.path.as_bytes()])
     }
 
     /// Waits until another request may go to the origin.
@@ -85,7 +120,7 @@ impl Origin {
         if logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
             *logged = Some(Instant::now());
             let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source()).map(ToString::to_string).collect();
-            tracing::warn!(name = self.name, origin = self.url, "a request to the origin got no response: {}", causes.join(": "));
+            tracing::warn!(name = self.name, origin = self.config.url, "a request to the origin got no response: {}", causes.join(": "));
         }
     }
 
@@ -98,7 +133,8 @@ impl Origin {
         let requests: BTreeMap<_, _> = Outcome::ALL.map(str::to_owned).into_iter().zip(self.requests.iter().map(read)).collect();
         let hit_rate = read(&self.requests[Outcome::Hit as usize]) as f64 / requests.values().sum::<u64>().max(1) as f64;
         let (origin_requests, origin_bytes) = (read(&self.sent_requests), read(&self.received_bytes));
-        OriginResponse { url: self.url.clone(), requests, hit_rate: (hit_rate * 1000.0).round() / 1000.0, origin_requests, origin_bytes }
+        let url = self.config.url.clone();
+        OriginResponse { url, requests, hit_rate: (hit_rate * 1000.0).round() / 1000.0, origin_requests, origin_bytes }
     }
 }
 
@@ -110,7 +146,7 @@ mod tests {
 
     #[test]
     fn an_origin_gets_a_bounded_number_of_requests_and_the_queue_is_bounded_too() {
-        let origin = Origin::new("a.test".into(), "http://b".into()).unwrap();
+        let origin = Origin::new("a.test".into(), OriginConfig { url: "http://b".into(), is_mirror: false }).unwrap();
         let mut turns: Vec<_> = (0..MAX_ADMITTED).map(|_| Box::pin(origin.turn(Lane::Caching))).collect();
         let running: Vec<_> = turns.iter_mut().filter_map(|turn| turn.now_or_never()).collect();
         assert_eq!(running.len(), MAX_RUNNING);

@@ -143,17 +143,8 @@ impl Reader {
 impl Gap {
     async fn fill(self, mut feeder: Feeder) {
         let entries = &self.request.cache().entries;
-        let end = loop {
-            let before = feeder.received;
-            let end = match self.fetch(before).await {
-                Ok((body, start)) => feeder.receive(entries, body, start).await,
-                Err(failure) => Err(failure),
-            };
-            // Some origins send less than they are asked for.
-            if end != Err(CacheError::Truncated) || feeder.received == before || !feeder.has_readers() {
-                break end;
-            }
-        };
+        let fill = Arc::clone(&feeder.fill);
+        let end = fill.while_followed(self.feed(&mut feeder)).await;
         if end.is_ok() && self.slices.length == Some(feeder.received) {
             feeder.store_slice(entries).await;
         } else if end == Err(CacheError::Changed) {
@@ -161,6 +152,20 @@ impl Gap {
             entries.remove(self.request.key, move |entry| entry.slices().is_some_and(|stored| stored.id == id)).await;
         }
         feeder.finish(end);
+    }
+
+    async fn feed(&self, feeder: &mut Feeder) -> Result<(), CacheError> {
+        loop {
+            let before = feeder.received;
+            let end = match self.fetch(before).await {
+                Ok((body, start)) => feeder.receive(&self.request.cache().entries, body, start).await,
+                Err(failure) => Err(failure),
+            };
+            // Some origins send less than they are asked for.
+            if end != Err(CacheError::Truncated) || feeder.received == before || !feeder.has_readers() {
+                return end;
+            }
+        }
     }
 
     /// A body with the bytes from `first` on, and the position at which it begins.

@@ -15,6 +15,7 @@ use gossip_cdn_schema::range::Selection;
 use gossip_cdn_server::request::Proxied;
 
 use crate::compression::Content;
+use crate::departures::until_departed;
 use crate::entries::{Body, Entry};
 use crate::fill::{Fill, Follower};
 use crate::lookup::Answer;
@@ -62,7 +63,7 @@ impl Request {
         };
         let size = length.map(|_| range.end - range.start);
         let body = match &entry.body {
-            _ if self.method == Method::HEAD => streamed(size, stream::empty().boxed_local()),
+            _ if self.method == Method::HEAD => self.streamed(size, stream::empty().boxed_local()),
             Body::Inline(bytes, _) => BoxBody::new(bytes.slice(in_memory(&range))),
             Body::Sliced(slices) => {
                 let is_hit = status.0 != Outcome::Miss;
@@ -71,7 +72,7 @@ impl Request {
                 if Box::pin(reader.prepare()).await? && status == Status::HIT {
                     status = Status::PARTIAL;
                 }
-                streamed(size, reader.into_stream())
+                self.streamed(size, reader.into_stream())
             }
         };
         let mut response = respond(code, headers, body);
@@ -85,10 +86,19 @@ impl Request {
     pub(crate) fn pass_on(&self, Response { head, length, body }: Response) -> HttpResponse {
         let body = match (head.status, &self.method) {
             (StatusCode::NOT_MODIFIED | StatusCode::NO_CONTENT, _) => BoxBody::new(body::None::new()),
-            (_, &Method::HEAD) => streamed(length, stream::empty().boxed_local()),
-            _ => streamed(length, body),
+            (_, &Method::HEAD) => self.streamed(length, stream::empty().boxed_local()),
+            _ => self.streamed(length, body),
         };
         respond(head.status, head.headers, body)
+    }
+
+    /// An error in `chunks` closes the connection, so that the client does not take a part for the whole.
+    pub(crate) fn streamed(&self, length: Option<u64>, chunks: Chunks) -> BoxBody {
+        let chunks = until_departed(&self.departure, chunks).map_err(io::Error::from);
+        match length {
+            Some(length) => BoxBody::new(SizedStream::new(length, chunks)),
+            None => BoxBody::new(BodyStream::new(chunks)),
+        }
     }
 }
 
@@ -99,15 +109,6 @@ pub(crate) fn respond(status: StatusCode, headers: HeaderMap, body: BoxBody) -> 
         response.extensions_mut().insert(Proxied);
     }
     response
-}
-
-/// An error in `chunks` closes the connection, so that the client does not take a part for the whole.
-fn streamed(length: Option<u64>, chunks: Chunks) -> BoxBody {
-    let chunks = chunks.map_err(io::Error::from);
-    match length {
-        Some(length) => BoxBody::new(SizedStream::new(length, chunks)),
-        None => BoxBody::new(BodyStream::new(chunks)),
-    }
 }
 
 fn set_content_range(headers: &mut HeaderMap, range: &str) {

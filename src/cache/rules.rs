@@ -3,6 +3,7 @@
 //! | module | contents | source |
 //! |---|---|---|
 //! | `fields` | lists, dates and directives in header fields | RFC 9110 section 5, RFC 9111 section 5, RFC 9213 |
+//! | `context` | whether a request is anonymous, and whether it is for a static file | |
 //! | `freshness` | the age and the lifetime of a response, and when it may be reused | RFC 9111 section 4, RFC 5861 |
 //! | `storing` | what may be stored, for which requests, and in which groups | RFC 9111 section 3, RFC 9875 |
 //! | `conditions` | validators, conditional requests and ranges | RFC 9110 sections 13 and 14 |
@@ -11,11 +12,13 @@
 
 pub(crate) mod codings;
 pub(crate) mod conditions;
+mod context;
 mod fields;
 pub(crate) mod forwarding;
 mod freshness;
 pub(crate) mod storing;
 
+pub(crate) use self::context::Context;
 pub(crate) use self::freshness::{Head, Reuse};
 
 #[cfg(test)]
@@ -24,7 +27,7 @@ pub(crate) mod examples {
     use actix_web::http::header::HeaderMap;
     use gossip_cdn_protocol::WallTime;
 
-    use super::Head;
+    use super::{Context, Head};
 
     /// When the examples were received, and the same as a date.
     pub(crate) const NOW: WallTime = WallTime(1_000_000_000_000);
@@ -39,7 +42,12 @@ pub(crate) mod examples {
         headers
     }
 
+    /// The response to an anonymous request for a static file.
     pub(crate) fn head(status: u16, lines: &str) -> Head {
-        Head::new(StatusCode::from_u16(status).unwrap(), headers(lines), NOW, NOW)
+        head_in(Context::new("/a.css", &HeaderMap::new(), false), status, lines)
+    }
+
+    pub(crate) fn head_in(context: Context, status: u16, lines: &str) -> Head {
+        Head::new(StatusCode::from_u16(status).unwrap(), headers(lines), context, NOW, NOW)
     }
 }

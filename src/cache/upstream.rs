@@ -14,33 +14,24 @@ use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::WallTime;
-use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use send_wrapper::SendWrapper;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::connections::Outgoing;
 use crate::origins::Lane;
 use crate::request::Request;
 use crate::rules::{Head, forwarding};
 use crate::status::CacheError;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an origin may stay silent, before its response or within it. nginx waits as long.
 pub(crate) const SILENCE: Duration = Duration::from_mins(1);
-/// How long an idle connection is kept. Apache and Node.js close theirs after five seconds.
-const KEPT: Duration = Duration::from_secs(4);
-/// The most bytes that are buffered for a connection, and so the largest headers of a response.
-const BUFFER: usize = 128 << 10;
 
 /// The body of a response.
 pub(crate) type Chunks = LocalBoxStream<'static, Result<Bytes, CacheError>>;
 /// The body of a client's request.
 pub(crate) type Upload = LocalBoxStream<'static, Result<Bytes, PayloadError>>;
-type Outgoing = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A response from an origin or a home.
 pub(crate) struct Response {
@@ -50,34 +41,22 @@ pub(crate) struct Response {
     pub(crate) body: Chunks,
 }
 
-/// One worker's connections to origins.
-pub(crate) struct OriginClient(hyper_util::client::legacy::Client<HttpsConnector<HttpConnector>, Outgoing>);
-
-impl OriginClient {
-    pub(crate) fn new() -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let mut client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
-        client.pool_timer(TokioTimer::new()).pool_idle_timeout(KEPT).http1_title_case_headers(true).http1_max_buf_size(BUFFER);
-        Self(client.build((tcp, gossip_cdn_platform::tls::trusted_here()).into()))
-    }
-}
-
 impl Response {
-    /// A response with those headers, as they came from the network.
+    /// The response to a request that was sent at that time, with its headers as they came from the network.
     pub(crate) fn new<E>(
-        (status, headers): (StatusCode, &HeaderMap),
-        (sent, received): (WallTime, WallTime),
+        request: &Request,
+        sent: WallTime,
+        status: StatusCode,
+        headers: &HeaderMap,
         body: impl Stream<Item = Result<Bytes, E>> + Unpin + 'static,
     ) -> Self {
+        let head = Head::new(status, forwarding::end_to_end(headers), request.context, sent, request.now());
         let length = if status == StatusCode::NO_CONTENT { Some(0) } else { forwarding::stated_length(headers) };
         let body = stream::try_unfold(body, |mut body| async move {
             let next = timeout(SILENCE, body.next()).await.map_err(|_| CacheError::Timeout)?;
             Ok(next.transpose().map_err(|_| CacheError::Truncated)?.map(|chunk| (chunk, body)))
         });
-        Self { head: Head::new(status, forwarding::end_to_end(headers), sent, received), length, body: body.fuse().boxed_local() }
+        Self { head, length, body: body.fuse().boxed_local() }
     }
 }
 
@@ -136,25 +115,34 @@ impl Request {
 
     /// The error says whether there was a connection.
     async fn send(&self, method: &Method, headers: &HeaderMap, body: Outgoing) -> Result<http1::Response<Incoming>, bool> {
-        let head = http1::Request::builder().method(method.as_str()).uri([self.origin.url.as_str(), &self.path].concat());
+        let url = [self.origin.config.url.as_str(), &self.url.path].concat();
+        let mut head = http1::Request::builder().method(method.as_str()).uri(url);
+        // Without this header, the client sends the name in the URL.
+        if !self.origin.config.is_mirror {
+            head = head.header(http1::header::HOST, self.origin.public_host(&self.url).as_bytes());
+        }
         let request = headers.iter().fold(head, |head, (name, value)| head.header(name.as_str(), value.as_bytes())).body(body);
         self.origin.sent_requests.fetch_add(1, Ordering::Relaxed);
-        self.worker.client.0.request(request.map_err(|_| false)?).await.map_err(|error| {
+        let client = self.worker.connections.client(&self.origin, headers);
+        client.request(request.map_err(|_| false)?).await.map_err(|error| {
             self.origin.on_error(&error);
             !error.is_connect()
         })
     }
 
     fn response(&self, response: http1::Response<Incoming>, sent: WallTime) -> Response {
-        let ((parts, body), mut headers, origin) = (response.into_parts(), HeaderMap::new(), Arc::clone(&self.origin));
+        let (parts, body) = response.into_parts();
+        let origin = Arc::clone(&self.origin);
+        let mut headers = HeaderMap::new();
         for (name, value) in &parts.headers {
             if let (Ok(name), Ok(value)) = (HeaderName::try_from(name.as_str()), HeaderValue::from_bytes(value.as_bytes())) {
                 headers.append(name, value);
             }
         }
-        forwarding::hide_origin(&mut headers, &origin.url);
+        forwarding::hide_origin(&mut headers, &origin.config.url);
         let body =
             body.into_data_stream().inspect_ok(move |chunk| _ = origin.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed));
-        Response::new((StatusCode::from_u16(parts.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY), &headers), (sent, self.now()), body)
+        let status = StatusCode::from_u16(parts.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY);
+        Response::new(self, sent, status, &headers, body)
     }
 }

@@ -26,6 +26,7 @@ use clap::Args;
 pub use demo::DemoConfig;
 pub use flags::NodeArgs;
 use flags::read_file;
+use gossip_cdn_cache::OriginConfig;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
@@ -42,6 +43,7 @@ use gossip_cdn_service::auth::{FAILED_LOGINS, LinkAliases, RootKey};
 use gossip_cdn_store::{Pace, Reserve};
 pub use join::Join;
 pub use lan::LanSetting;
+pub use origins::OriginSources;
 use rustls::pki_types::DnsName;
 
 pub use self::remote_tier::{Provider, RemoteTierConfig};
@@ -139,10 +141,10 @@ pub struct NodeConfig {
     pub hosts: Vec<String>,
     /// The buckets that have host names of their own, by these names in lower case.
     pub sites: BTreeMap<String, String>,
-    /// The base URLs of the web servers that the node caches, by the host names of their clients in lower case.
-    pub origins: BTreeMap<String, String>,
-    /// The configuration file, if the origins come from there and so can change.
-    pub origins_file: Option<PathBuf>,
+    /// The web servers that the node caches, by the host names of their clients in lower case.
+    pub origins: BTreeMap<String, OriginConfig>,
+    /// Where they come from, so that they can be read again.
+    pub origin_sources: OriginSources,
     /// Other origins whose pages may write here.
     pub allow_origin: Vec<String>,
     /// The key that locks the node.
@@ -209,6 +211,8 @@ impl NodeConfig {
         let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| Join::read(given, has_root_key));
         let warnings = warnings(&flags, &by_hand, &file, key.is_some());
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
+        let origin_sources = OriginSources::new(&flags);
+        let origins = origin_sources.read(&file)?;
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
@@ -253,8 +257,8 @@ impl NodeConfig {
             votes: !(flags.no_vote || file.no_vote),
             hosts,
             sites,
-            origins_file: flags.config.filter(|_| flags.origin.is_empty()),
-            origins: origins::read(&stronger(flags.origin, file.origin))?,
+            origins,
+            origin_sources,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             key,
             buckets: stronger(flags.s3_bucket, file.s3_bucket).iter().flat_map(|names| names.split_whitespace()).map(Into::into).collect(),

@@ -187,12 +187,17 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider { kx_groups, ..provider }
 }
 
-/// The settings for calls to servers with certificates. They trust the authorities that this machine trusts, or only
-/// those in the file that `SSL_CERT_FILE` names.
-pub fn trusted_here() -> Arc<ClientConfig> {
+/// The certificate authorities that this machine trusts, or only those in the file that `SSL_CERT_FILE` names.
+pub fn authorities_here() -> RootCertStore {
     let mut authorities = RootCertStore::empty();
     // Without any, connections fail with an error that says so, and nodes without TLS can still be reached.
     authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    authorities
+}
+
+/// The settings for calls to servers with certificates. They trust the [`authorities_here`].
+pub fn trusted_here() -> Arc<ClientConfig> {
+    let authorities = authorities_here();
     let versions = ClientConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions();
     let mut config = versions.expect("ring supports the default TLS versions").with_root_certificates(authorities).with_no_client_auth();
     config.alpn_protocols = vec![HTTP.to_vec()];

@@ -149,6 +149,11 @@ fn valid_name(request: &RequestHead) -> Result<String, Problem> {
     split(host(request)?).map(|(name, _)| name).ok_or_else(invalid)
 }
 
+/// The port that a request names beside its [`host_name`], if it names one.
+pub fn host_port(request: &RequestHead) -> Option<u16> {
+    split(host(request).ok()?)?.1
+}
+
 /// The authority that a request is for: from its target if that is absolute (RFC 9112 section 3.2.2), else from `Host`.
 fn host(request: &RequestHead) -> Result<&str, Problem> {
     if let Some(authority) = request.uri.authority() {

@@ -207,7 +207,9 @@ def cdn(guide, internet):
     style, log = internet.folder / "style.css", internet.folder / "origin.log"
     style.write_text("old")
     (internet.folder / "nginx.conf").write_text(f"""daemon off; user root; pid nginx.pid; error_log stderr; events {{}}
-        http {{ access_log {log}; server {{ listen 80; root {internet.folder}; expires 1h; }} }}""")
+        http {{ access_log {log}; server {{ listen 80 default_server; return 404; }}
+            server {{ listen 80; server_name www.example.org; root {internet.folder};
+                location ~ [.]css$ {{ add_header Cache-Control max-age=3600; }} }} }}""")
     internet.serve("nginx", f"nginx -p {internet.folder} -c nginx.conf")
     internet.point("origin.example.org", 254)
     internet.point("www.example.org", 254)

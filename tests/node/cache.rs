@@ -1,9 +1,12 @@
 //! Tests the HTTP cache in front of an origin, as clients and the origin see it.
 
 mod attacks;
+mod departures;
 mod faults;
+mod forwarding;
 mod network;
 pub(crate) mod origin;
 mod purges;
 mod ranges;
 mod requests;
+mod sharing;

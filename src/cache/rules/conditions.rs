@@ -110,7 +110,7 @@ pub(crate) fn confirms(confirmation: &Head, stored: &Head) -> bool {
 pub(crate) fn whole(part: &Head) -> Head {
     let mut headers = part.headers.clone();
     headers.remove(header::CONTENT_RANGE);
-    Head::new(StatusCode::OK, headers, part.sent, part.received)
+    Head::new(StatusCode::OK, headers, part.context, part.sent, part.received)
 }
 
 #[cfg(test)]

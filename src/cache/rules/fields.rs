@@ -44,9 +44,11 @@ impl Directives {
         Self::targeted(headers).unwrap_or_else(|| Self::of(headers))
     }
 
-    /// Whether a response may ever be served stale (RFC 9111 section 4.2.4).
+    /// Whether a response may ever be served stale (RFC 9111 section 4.2.4). By the RFC, `s-maxage` always forbids
+    /// that. Here an explicit permission beside it prevails, because that is what frameworks mean by the pair.
     pub(super) fn allow_stale(&self) -> bool {
-        !self.must_revalidate && !self.no_cache && self.s_maxage.is_none()
+        let is_explicit = self.stale_while_revalidate.is_some() || self.stale_if_error.is_some();
+        !self.must_revalidate && !self.no_cache && (self.s_maxage.is_none() || is_explicit)
     }
 
     fn targeted(headers: &HeaderMap) -> Option<Self> {

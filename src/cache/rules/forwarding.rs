@@ -1,5 +1,6 @@
 //! What the cache removes from a message and adds to it, and which requests it does not forward.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -27,9 +28,55 @@ const HOP_BY_HOP: [&str; 13] = [
     "transfer-encoding",
     "upgrade",
 ];
-/// The beginnings of headers with which a client could make the origin answer for another host, path, method or client.
-const OVERRIDES: [&str; 8] =
-    ["forwarded", "x-forwarded-", "x-real-ip", "x-host", "x-original-", "x-rewrite-url", "x-http-method", "x-method-override"];
+/// The headers in which a proxy describes the client or its connection. An origin believes them, so a client cannot
+/// send them. The same holds for all of `X-Forwarded-*`, and for the names with one of the [`CLIENT_ADDRESS_ENDINGS`].
+const FROM_PROXY: &[&str] = &[
+    "cf-connecting-ipv6",
+    "cf-pseudo-ipv4",
+    "cf-visitor",
+    "cloudfront-forwarded-proto",
+    "cloudfront-viewer-address",
+    "forwarded",
+    "front-end-https",
+    "x-appengine-user-ip",
+    "x-azure-socketip",
+    "x-envoy-external-address",
+    "x-forwarded",
+    "x-original-for",
+    "x-originating-ip",
+    "x-proxyuser-ip",
+    "x-scheme",
+    "x-url-scheme",
+];
+/// Each CDN has its own name for the client's address, such as `True-Client-IP` or `CF-Connecting-IP`.
+const CLIENT_ADDRESS_ENDINGS: &[&str] =
+    &["client-ip", "clientip", "connecting-ip", "connection-ip", "forwarded-for", "real-ip", "remote-addr", "remote-ip", "true-ip"];
+/// The headers with which a client could make the origin answer for another host, path or method than those in the key.
+const OVERRIDES: &[&str] = &[
+    "x-host",
+    "x-http-host-override",
+    "x-http-method",
+    "x-http-method-override",
+    "x-method-override",
+    "x-original-host",
+    "x-original-method",
+    "x-original-proto",
+    "x-original-uri",
+    "x-original-url",
+    "x-rewrite-url",
+];
+/// The authentication schemes that are known to apply to one request only.
+const STATELESS_SCHEMES: &[&str] = &["aws4-hmac-sha256", "basic", "bearer", "digest", "token"];
+
+/// What the cache tells an origin about a client's request.
+pub(crate) struct Forwarded<'a> {
+    /// The public host name.
+    pub(crate) name: &'a HeaderValue,
+    /// That name, with the port if the client has given one.
+    pub(crate) host: HeaderValue,
+    pub(crate) client: IpAddr,
+    pub(crate) is_https: bool,
+}
 
 /// The headers of a message that are meant for its final recipient.
 pub(crate) fn end_to_end(headers: &HeaderMap) -> HeaderMap {
@@ -47,17 +94,15 @@ pub(crate) fn stated_length(headers: &HeaderMap) -> Option<u64> {
     length.to_str().ok()?.parse::<i64>().ok()?.try_into().ok()
 }
 
-/// The headers of a client's request as they go to the origin of the host `name`, without `Host`.
-pub(crate) fn for_origin(request: &HeaderMap, name: &HeaderValue, client: IpAddr, is_https: bool) -> HeaderMap {
+/// The headers of a client's request as they go to the origin, without `Host`.
+pub(crate) fn for_origin(request: &HeaderMap, Forwarded { name, host, client, is_https }: Forwarded<'_>) -> HeaderMap {
     let mut headers = end_to_end(request);
-    // Gateways such as CGI do not distinguish an underscore from a hyphen.
-    let is_override = |name: &str| OVERRIDES.iter().any(|start| name.starts_with(start));
-    headers.retain(|name, _| !(is_override(name.as_str()) || name.as_str().contains('_') && is_override(&name.as_str().replace('_', "-"))));
-    headers.insert(header::X_FORWARDED_HOST, name.clone());
+    headers.retain(|name, _| !is_from_proxy(&as_gateways_read(name)));
+    headers.insert(header::X_FORWARDED_HOST, host);
     headers.insert(header::X_FORWARDED_PROTO, HeaderValue::from_static(if is_https { "https" } else { "http" }));
-    HeaderValue::try_from(client.to_canonical().to_string()).map(|client| headers.insert(header::X_FORWARDED_FOR, client)).ok();
-    // The cache stores plain bytes, and compresses them itself.
-    headers.remove(header::ACCEPT_ENCODING);
+    if let Ok(client) = HeaderValue::try_from(client.to_canonical().to_string()) {
+        headers.insert(header::X_FORWARDED_FOR, client);
+    }
     // HTTP/2 has a line for each cookie (RFC 9113 section 8.2.3).
     let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).map(HeaderValue::as_bytes).collect();
     if let Some(Ok(line)) = (cookies.len() > 1).then(|| HeaderValue::try_from(cookies.join(&b"; "[..]))) {
@@ -65,8 +110,34 @@ pub(crate) fn for_origin(request: &HeaderMap, name: &HeaderValue, client: IpAddr
     }
     // These are copied from the original, so that `Connection` cannot remove them.
     headers.remove(CDN_LOOP);
-    request.get_all(CDN_LOOP).chain([name]).for_each(|value| headers.append(CDN_LOOP, value.clone()));
+    for value in request.get_all(CDN_LOOP).chain([name]) {
+        headers.append(CDN_LOOP, value.clone());
+    }
     headers
+}
+
+fn is_from_proxy(name: &str) -> bool {
+    FROM_PROXY.contains(&name) || name.starts_with("x-forwarded-") || CLIENT_ADDRESS_ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+/// Removes the headers that would poison the cache from a request whose response may be stored.
+pub(crate) fn remove_overrides(request: &mut HeaderMap) {
+    request.retain(|name, _| !OVERRIDES.contains(&&*as_gateways_read(name)));
+}
+
+/// Gateways such as CGI do not distinguish a hyphen from an underscore, and some not from other punctuation either.
+fn as_gateways_read(name: &HeaderName) -> Cow<'_, str> {
+    let is_like_hyphen = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
+    let name = name.as_str();
+    if name.contains(is_like_hyphen) { name.replace(is_like_hyphen, "-").into() } else { name.into() }
+}
+
+/// Whether a request may log in its whole connection, as NTLM and Negotiate do. An unknown scheme is assumed to.
+pub(crate) fn may_bind_connection(request: &HeaderMap) -> bool {
+    request.get_all(header::AUTHORIZATION).any(|value| {
+        let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
+        !STATELESS_SCHEMES.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(scheme))
+    })
 }
 
 /// Whether a request has passed the cache of that host name already (RFC 8586).
@@ -102,7 +173,9 @@ mod tests {
     use crate::rules::examples::headers;
 
     fn forwarded(lines: &str) -> Vec<String> {
-        let all = for_origin(&headers(lines), &HeaderValue::from_static("a.test"), [192, 0, 2, 1].into(), false);
+        let name = HeaderValue::from_static("a.test");
+        let host = HeaderValue::from_static("a.test:81");
+        let all = for_origin(&headers(lines), Forwarded { name: &name, host, client: [192, 0, 2, 1].into(), is_https: false });
         let mut lines: Vec<_> = all.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
         lines.sort();
         lines
@@ -110,17 +183,36 @@ mod tests {
 
     #[test]
     fn a_client_neither_sets_nor_removes_the_headers_of_the_cache() {
-        let own = ["cdn-loop: a.test", "x-forwarded-for: 192.0.2.1", "x-forwarded-host: a.test", "x-forwarded-proto: http"];
+        let own = ["cdn-loop: a.test", "x-forwarded-for: 192.0.2.1", "x-forwarded-host: a.test:81", "x-forwarded-proto: http"];
         for lines in [
             "host: b|forwarded: host=b|x-forwarded-host: b|x-forwarded-port: 1|x_forwarded_host: b",
-            "x-original-url: /b|x-rewrite-url: /b|x-http-method-override: PUT|gossip-cache: b",
+            "true-client-ip: b|cf-connecting-ip: b|client-ip: b|fastly-client-ip: b|x-real-ip: b|client_ip: b|x.real.ip: b|gossip-cache: b",
             "connection: x-forwarded-host, cdn-loop, mine|mine: 1|te: trailers|upgrade: b|content-length: 0",
-            "accept-encoding: br, gzip",
         ] {
             assert_eq!(forwarded(lines), own, "{lines}");
         }
         assert_eq!(forwarded("cookie: a=1|cookie: b=2")[1], "cookie: a=1; b=2");
         assert!(is_loop(&headers("cdn-loop: other, a.test"), "a.test") && !is_loop(&headers("cdn-loop: other"), "a.test"));
+    }
+
+    #[test]
+    fn overrides_are_matched_by_their_whole_names() {
+        let mut overrides = headers("x-original-url: /b|x_rewrite_url: /b|x-http-method-override: PUT|x-host: b");
+        remove_overrides(&mut overrides);
+        assert!(overrides.is_empty());
+        let mut others = headers("x-original-filename: a|x-hostname: b|x-hosted-zone: c");
+        remove_overrides(&mut others);
+        assert_eq!(others.len(), 3);
+    }
+
+    #[test]
+    fn only_known_schemes_of_authentication_leave_a_connection_shared() {
+        for lines in ["", "authorization: Basic YQ==", "authorization: bearer a"] {
+            assert!(!may_bind_connection(&headers(lines)), "{lines}");
+        }
+        for value in ["NTLM a", "negotiate a", "Unheard-Of a", "a", "Basic YQ==|authorization: NTLM a"] {
+            assert!(may_bind_connection(&headers(&format!("authorization: {value}"))), "{value}");
+        }
     }
 
     #[test]

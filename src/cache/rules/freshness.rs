@@ -6,6 +6,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use gossip_cdn_protocol::WallTime;
 
+use super::Context;
 use super::fields::{Directives, date, items, joined, seconds};
 
 /// A day in milliseconds: the longest heuristic lifetime, and the default of `stale-if-error`.
@@ -20,6 +21,8 @@ const HEURISTIC: [u16; 10] = [200, 203, 204, 300, 301, 308, 404, 405, 410, 414];
 pub(crate) struct Head {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
+    /// The context of its request.
+    pub(crate) context: Context,
     /// When its request was sent.
     pub(crate) sent: WallTime,
     /// When it arrived.
@@ -44,19 +47,21 @@ pub(crate) enum Reuse {
 
 impl Head {
     /// A response without a date gets that of its arrival (RFC 9110 section 6.6.1).
-    pub(crate) fn new(status: StatusCode, mut headers: HeaderMap, sent: WallTime, received: WallTime) -> Self {
+    pub(crate) fn new(status: StatusCode, mut headers: HeaderMap, context: Context, sent: WallTime, received: WallTime) -> Self {
         if !headers.contains_key(header::DATE)
             && let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(received.0)))
         {
             headers.insert(header::DATE, date);
         }
-        let (directives, made) = (Directives::of_response(&headers), date(&headers, header::DATE).unwrap_or(received));
+        let directives = Directives::of_response(&headers);
+        let made = date(&headers, header::DATE).unwrap_or(received);
         let told_age = joined(&headers, header::AGE).and_then(|list| seconds(items(&list).next()?)).unwrap_or(0);
         // A date has whole seconds, so the response may be a second younger than it looks.
         let apparent_age = received.0.saturating_sub(made.0 + 999);
         let initial_age = apparent_age.max(told_age * 1000 + received.0.saturating_sub(sent.0));
-        let lifetime = lifetime(status, &headers, &directives, made).map(|lifetime| if directives.no_cache { 0 } else { lifetime });
-        Self { status, headers, sent, received, directives, lifetime, initial_age }
+        let lifetime = lifetime(status, &headers, &directives, context, made);
+        let lifetime = lifetime.map(|lifetime| if directives.no_cache { 0 } else { lifetime });
+        Self { status, headers, context, sent, received, directives, lifetime, initial_age }
     }
 
     /// This response after a 304 has confirmed it (RFC 9111 section 3.2). What describes the stored bytes stays.
@@ -65,9 +70,11 @@ impl Head {
         let is_updated = |name: &&header::HeaderName| ![header::CONTENT_ENCODING, header::CONTENT_RANGE, header::ETAG].contains(name);
         for name in confirmation.headers.keys().filter(is_updated).chain([&header::AGE]) {
             headers.remove(name);
-            confirmation.headers.get_all(name).for_each(|value| headers.append(name.clone(), value.clone()));
+            for value in confirmation.headers.get_all(name) {
+                headers.append(name.clone(), value.clone());
+            }
         }
-        Self::new(self.status, headers, confirmation.sent, confirmation.received)
+        Self::new(self.status, headers, confirmation.context, confirmation.sent, confirmation.received)
     }
 
     /// Its age in milliseconds.
@@ -102,7 +109,12 @@ impl Head {
 
     /// Whether it may be served if the origin fails.
     pub(crate) fn may_replace_error(&self, now: WallTime) -> bool {
-        self.is_fresh(now) || self.may_be_stale(self.directives.stale_if_error.map_or(DAY, |seconds| seconds * 1000), now)
+        self.is_fresh(now) || self.error_window().is_some_and(|window| self.may_be_stale(window, now))
+    }
+
+    /// Whether it may be served for some time after its lifetime.
+    pub(super) fn has_stale_window(&self) -> bool {
+        self.directives.allow_stale() && (self.error_window() > Some(0) || self.directives.stale_while_revalidate > Some(0))
     }
 
     /// Whether it is an error that a stale response may replace (RFC 5861 section 4).
@@ -110,12 +122,21 @@ impl Head {
         [500, 502, 503, 504].contains(&self.status.as_u16())
     }
 
+    /// For how long after its lifetime it may replace an error. That skips the origin's access check, at a time that a
+    /// client may be able to choose. So the origin must have let others have it, or else the operator.
+    fn error_window(&self) -> Option<u64> {
+        if let Some(seconds) = self.directives.stale_if_error {
+            return Some(seconds * 1000);
+        }
+        (self.has_lifetime() || self.context.is_mirror && self.context.is_anonymous()).then_some(DAY)
+    }
+
     fn may_be_stale(&self, allowed: u64, now: WallTime) -> bool {
         self.directives.allow_stale() && self.age(now) < self.lifetime.unwrap_or(0) + allowed
     }
 }
 
-fn lifetime(status: StatusCode, headers: &HeaderMap, directives: &Directives, made: WallTime) -> Option<u64> {
+fn lifetime(status: StatusCode, headers: &HeaderMap, directives: &Directives, context: Context, made: WallTime) -> Option<u64> {
     if let Some(seconds) = directives.s_maxage.or(directives.max_age) {
         return Some(seconds * 1000);
     }
@@ -124,14 +145,15 @@ fn lifetime(status: StatusCode, headers: &HeaderMap, directives: &Directives, ma
     }
     // A client can provoke these errors with a header that is not in the key, so they need an explicit lifetime.
     let can_be_provoked = matches!(status.as_u16(), 400 | 403 | 500..);
-    let unchanged = date(headers, header::LAST_MODIFIED).map_or(0, |modified| made.0.saturating_sub(modified.0));
+    let modified = date(headers, header::LAST_MODIFIED).filter(|_| context.allows_heuristic(headers));
+    let unchanged = modified.map_or(0, |modified| made.0.saturating_sub(modified.0));
     (HEURISTIC.contains(&status.as_u16()) || directives.public && !can_be_provoked).then_some((unchanged / 10).min(DAY))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::examples::{NOW, head, headers};
+    use crate::rules::examples::{NOW, head, head_in, headers};
 
     fn after(seconds: u64) -> WallTime {
         WallTime(NOW.0 + seconds * 1000)
@@ -174,10 +196,43 @@ mod tests {
             ("max-age=10, proxy-revalidate", 20, Reuse::Never, false),
             ("max-age=10, proxy-revalidate", 5, Reuse::Fresh, true),
             ("s-maxage=10", 20, Reuse::Never, false),
+            ("s-maxage=10, stale-while-revalidate=15", 20, Reuse::WhileRevalidating, true),
+            ("s-maxage=10, stale-if-error=15", 20, Reuse::Never, true),
             ("no-cache", 0, Reuse::Never, false),
+            ("public", 0, Reuse::Never, false),
+            ("max-age=0", 0, Reuse::Never, false),
+            ("max-age=0, stale-if-error=15", 10, Reuse::Never, true),
+            ("max-age=0, stale-while-revalidate=15", 20, Reuse::Never, false),
         ] {
             let (head, now) = (head(200, &format!("cache-control: {directives}")), after(seconds));
             assert_eq!((head.reuse(&HeaderMap::new(), now), head.may_replace_error(now)), (reuse, replaces_error), "{directives}");
+        }
+    }
+
+    #[test]
+    fn a_lifetime_is_guessed_only_for_an_anonymous_static_file_or_at_a_mirror() {
+        for (path, request, is_mirror, is_fresh) in [
+            ("/a.css", "", false, true),
+            ("/a.css", "x-api-key: 1", false, false),
+            ("/a.css", "cookie: a=b", false, false),
+            ("/a", "", false, false),
+            ("/a", "cookie: a=b", true, true),
+        ] {
+            let context = Context::new(path, &headers(request), is_mirror);
+            let head = head_in(context, 200, "cache-control: public|last-modified: Sun, 09 Sep 2001 01:36:40 GMT");
+            assert_eq!(head.is_fresh(NOW), is_fresh, "{path} {request}");
+            assert_eq!(head.may_replace_error(after(100)), is_fresh, "{path} {request}");
+        }
+    }
+
+    #[test]
+    fn a_response_that_was_never_fresh_replaces_an_error_only_at_a_mirror_and_if_its_request_was_anonymous() {
+        for response in ["", "etag: \"1\"", "cache-control: max-age=0", "expires: 0", "expires: Sat, 08 Sep 2001 01:36:40 GMT"] {
+            for (request, is_mirror, replaces_error) in [("", false, false), ("", true, true), ("x-api-key: 1", true, false)] {
+                let head = head_in(Context::new("/a", &headers(request), is_mirror), 200, response);
+                assert_eq!(head.may_replace_error(NOW), replaces_error, "{response} for {request}");
+                assert_eq!(head.reuse(&headers("cache-control: max-stale, only-if-cached"), NOW), Reuse::Never);
+            }
         }
     }
 

@@ -1,49 +1,91 @@
 //! Decides which responses a shared cache may store, which requests they answer, and which groups they belong to.
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
 
-use super::Head;
+use super::context::{Identity, is_anonymous_header};
 use super::fields::{Directives, items, joined};
+use super::{Context, Head};
 use crate::id::Id;
 
 /// The most groups of a response. One with more is not stored, because a purge of a dropped group would miss it.
 pub(crate) const MAX_GROUPS: usize = 64;
 
-/// Whether the response to a request is likely to be for this client alone.
-pub(crate) fn is_personal(request: &HeaderMap) -> bool {
-    request.contains_key(header::AUTHORIZATION) || request.contains_key(header::COOKIE) || Directives::of(request).no_store
-}
-
-/// Whether a response may be stored even if its request had credentials.
-fn is_for_all(Head { directives, .. }: &Head) -> bool {
-    directives.public || directives.s_maxage.is_some() || directives.is_targeted && directives.max_age.is_some()
-}
-
-/// The headers with which the cache renews or completes a stored response on the occasion of a client's request. They
-/// have the client's credentials only if that response may have needed some.
-pub(crate) fn on_behalf_of_all(stored: &Head, request: &HeaderMap) -> HeaderMap {
-    let mut headers = request.clone();
-    headers
-        .retain(|name, _| name != header::CACHE_CONTROL && (is_for_all(stored) || name != header::COOKIE && name != header::AUTHORIZATION));
-    headers
+/// Whether a request forbids storing its response.
+pub(crate) fn forbids_storing(request: &HeaderMap) -> bool {
+    Directives::of(request).no_store
 }
 
 /// Whether a complete response to a `GET` with those headers may be stored, and can be of use later.
 pub(crate) fn may_store(head: &Head, request: &HeaderMap) -> bool {
-    let (Head { status, headers, directives, .. }, Some(lifetime)) = (head, head.lifetime) else { return false };
+    let Head { status, headers, directives, context, .. } = head;
     // These statuses answer the request's conditions or range, and say nothing about the URL.
     let is_understood = !matches!(status.as_u16(), ..200 | 206 | 304 | 412 | 416);
     let is_allowed = if directives.must_understand { status.canonical_reason().is_some() } else { !directives.no_store };
-    let has_validator = headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
     is_understood
         && is_allowed
         && !directives.private
         && !headers.contains_key(header::SET_COOKIE)
-        && !Directives::of(request).no_store
-        && (is_for_all(head) || !is_personal(request))
-        && (lifetime > 0 || has_validator || directives.allow_stale())
+        && !forbids_storing(request)
+        && (!context.has_credentials() || may_store_despite_credentials(head))
+        && (head.has_lifetime() || may_store_without_lifetime(head))
         && varying(headers).iter().all(|name| name != "*" && name.parse::<header::HeaderName>().is_ok())
         && groups(headers).is_some_and(|groups| groups.len() <= MAX_GROUPS)
+}
+
+/// RFC 9111 is content with `public` or `s-maxage`, but frameworks send those for pages behind a login too.
+fn may_store_despite_credentials(head: &Head) -> bool {
+    has_cdn_lifetime(head) || head.context.is_mirror && is_public(head)
+}
+
+/// The request must have been anonymous. A 304 would not make sharing safe otherwise: two users' pages may have the
+/// same entity tag, and the same page may come with a header for one user.
+fn may_store_without_lifetime(head: &Head) -> bool {
+    let has_validator =
+        head.headers.contains_key(header::ETAG) || head.context.is_mirror && head.headers.contains_key(header::LAST_MODIFIED);
+    head.lifetime.is_some() && head.context.is_anonymous() && (has_validator || head.has_stale_window())
+}
+
+fn has_cdn_lifetime(head: &Head) -> bool {
+    let Directives { is_targeted, max_age, s_maxage, .. } = head.directives;
+    is_targeted && s_maxage.or(max_age).is_some() && head.has_lifetime()
+}
+
+/// Whether the origin has addressed shared caches.
+fn is_public(head: &Head) -> bool {
+    head.directives.public || head.directives.s_maxage.is_some() || has_cdn_lifetime(head)
+}
+
+/// Whether a stored response may answer a request in that context, provided that the variant is right. A user who has
+/// logged in must not get the page for strangers, or their redirect to the login form.
+pub(crate) fn may_answer(stored: &Head, request: Context) -> bool {
+    match request.identity {
+        Identity::Anonymous | Identity::OtherHeader => true,
+        Identity::Cookie if stored.status.is_success() && request.is_static_file(&stored.headers) => true,
+        Identity::Cookie | Identity::Authorization => request.is_mirror || is_public(stored),
+    }
+}
+
+/// Whether a response that is not stored itself removes the stored one that could have answered its request. Only an
+/// error of the server does not, and a 304 that cannot renew the stored response because of who has asked.
+pub(crate) fn supersedes(response: &Head) -> bool {
+    let Head { status, directives, context, .. } = response;
+    let is_confirmation = *status == StatusCode::NOT_MODIFIED && !context.is_anonymous() && !directives.private && !directives.no_store;
+    status.as_u16() < 500 && !is_confirmation
+}
+
+/// The headers with which the cache renews or completes a stored response on the occasion of a client's request. They
+/// identify the client only as far as the request for the stored response did.
+pub(crate) fn on_behalf_of_all(stored: &Head, request: &HeaderMap) -> HeaderMap {
+    let mut headers = request.clone();
+    headers.remove(header::CACHE_CONTROL);
+    if stored.context.is_anonymous() {
+        headers.retain(|name, _| is_anonymous_header(name));
+    } else if !stored.context.has_credentials() {
+        headers.remove(header::AUTHORIZATION);
+        headers.remove(header::COOKIE);
+    }
+    headers
 }
 
 /// The hash of those request headers on which a response depends. The response answers the requests with the same hash.
@@ -103,7 +145,7 @@ fn strings(headers: &HeaderMap, name: &str) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::examples::{head, headers};
+    use crate::rules::examples::{head, head_in, headers};
 
     #[test]
     fn only_what_is_meant_for_everybody_is_stored() {
@@ -111,7 +153,13 @@ mod tests {
         for (status, response, request, is_stored) in [
             (200, "cache-control: max-age=9", "", true),
             (200, "etag: \"1\"", "", true),
-            (404, "", "", true),
+            (200, "etag: \"1\"", "x-api-key: 1", false),
+            (200, "cache-control: max-age=9", "x-api-key: 1", true),
+            (200, "", "", false),
+            (404, "", "", false),
+            (200, "last-modified: Sun, 09 Sep 2001 01:36:40 GMT", "", false),
+            (200, "cache-control: max-age=0", "", false),
+            (200, "cache-control: max-age=0, stale-if-error=9", "", true),
             (200, "cache-control: no-cache", "", false),
             (302, "etag: \"1\"", "", false),
             (416, "cache-control: max-age=9", "", false),
@@ -124,15 +172,69 @@ mod tests {
             (200, "cache-control: max-age=9|vary: a b", "", false),
             (200, "cache-control: max-age=9", "cookie: a=b", false),
             (200, "cache-control: max-age=9", "authorization: x", false),
-            (200, "cache-control: max-age=9, public", "cookie: a=b", true),
-            (200, "cache-control: s-maxage=9", "authorization: x", true),
+            (200, "cache-control: max-age=9, public", "cookie: a=b", false),
+            (200, "cache-control: s-maxage=9", "cookie: a=b", false),
+            (200, "cache-control: s-maxage=9, public", "authorization: x", false),
+            (200, "cdn-cache-control: s-maxage=9", "authorization: x", true),
+            (200, "cdn-cache-control: max-age=0|etag: \"1\"", "cookie: a=b", false),
+            (200, "cdn-cache-control: public|cache-control: max-age=9", "cookie: a=b", false),
             (200, "cdn-cache-control: max-age=9", "cookie: a=b", true),
             (200, "cdn-cache-control: no-cache|etag: \"1\"", "cookie: a=b", false),
             (200, "cache-control: max-age=9, public", "cache-control: no-store", false),
             (200, "cache-control: max-age=9|cache-groups: \"unfinished", "", false),
             (200, &many_groups, "", false),
         ] {
-            assert_eq!(may_store(&head(status, response), &headers(request)), is_stored, "{status} {response} for {request}");
+            let head = head_in(Context::new("/a", &headers(request), false), status, response);
+            assert_eq!(may_store(&head, &headers(request)), is_stored, "{status} {response} for {request}");
+        }
+    }
+
+    #[test]
+    fn a_mirror_stores_despite_cookies_and_keeps_anonymous_responses_for_an_outage() {
+        for (response, request, is_stored) in [
+            ("", "", true),
+            ("", "cookie: a=b", false),
+            ("cache-control: no-cache", "", false),
+            ("cache-control: max-age=9", "cookie: a=b", true),
+            ("cache-control: max-age=9", "authorization: x", false),
+            ("cache-control: max-age=9, public", "authorization: x", true),
+        ] {
+            let head = head_in(Context::new("/a", &headers(request), true), 200, response);
+            assert_eq!(may_store(&head, &headers(request)), is_stored, "{response} for {request}");
+        }
+    }
+
+    #[test]
+    fn a_request_with_credentials_gets_only_public_pages_and_with_a_cookie_static_files() {
+        for (path, status, stored, request, is_answered) in [
+            ("/a", 200, "cache-control: max-age=9", "x-api-key: 1", true),
+            ("/a", 200, "cache-control: max-age=9", "cookie: a=b", false),
+            ("/a", 200, "cache-control: max-age=9", "authorization: x", false),
+            ("/a", 200, "cache-control: max-age=9, public", "cookie: a=b", true),
+            ("/a", 200, "cache-control: s-maxage=9", "authorization: x", true),
+            ("/a", 200, "cdn-cache-control: max-age=9", "cookie: a=b", true),
+            ("/a.css", 200, "cache-control: max-age=9", "cookie: a=b", true),
+            ("/a.css", 200, "cache-control: max-age=9", "authorization: x", false),
+            ("/a.css", 200, "cache-control: max-age=9|content-type: text/html", "cookie: a=b", false),
+            ("/a.css", 302, "cache-control: max-age=9", "cookie: a=b", false),
+        ] {
+            let context = Context::new(path, &headers(request), false);
+            assert_eq!(may_answer(&head(status, stored), context), is_answered, "{path} {status} {stored} for {request}");
+        }
+    }
+
+    #[test]
+    fn every_response_below_500_supersedes_the_stored_one_except_a_304_for_one_client() {
+        for (status, response, request, is_superseded) in [
+            (401, "", "", true),
+            (429, "", "cookie: a=b", true),
+            (304, "set-cookie: a=b", "", true),
+            (304, "cache-control: private", "cookie: a=b", true),
+            (304, "", "cookie: a=b", false),
+            (500, "", "", false),
+        ] {
+            let head = head_in(Context::new("/a", &headers(request), false), status, response);
+            assert_eq!(supersedes(&head), is_superseded, "{status} {response} for {request}");
         }
     }
 

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
+use gossip_cdn_cache::OriginConfig;
 use gossip_cdn_server::logging::LogFormat;
 
 use super::root_key::KeyVariables;
@@ -25,6 +26,9 @@ pub struct DemoConfig {
     /// Also be a cache in front of the web server at this base URL, under the host name cache.localhost
     #[arg(long, value_name = "URL", value_parser = origins::base_url)]
     pub origin: Option<String>,
+    /// Like --origin, for a server that must get its own host name, such as a package mirror
+    #[arg(long, value_name = "URL", value_parser = origins::base_url, conflicts_with = "origin")]
+    pub mirror: Option<String>,
     /// Format of the log on standard error
     #[arg(long, value_name = "FORMAT", default_value = "pretty")]
     pub log_format: LogFormat,
@@ -34,7 +38,7 @@ pub struct DemoConfig {
 }
 
 impl DemoConfig {
-    /// The host name for `--origin`. Browsers and curl resolve it to this machine.
+    /// The host name for `--origin` or `--mirror`. Browsers and curl resolve it to this machine.
     pub const CACHED_NAME: &str = "cache.localhost";
 
     /// Checks what a range alone cannot express.
@@ -44,6 +48,12 @@ impl DemoConfig {
             Some(_) => Ok(()),
             None => Err(ConfigError(format!("--base-port {base_port} is too high for {nodes} nodes: choose a lower port"))),
         }
+    }
+
+    /// The web server under [`Self::CACHED_NAME`], if there is one.
+    pub fn cached(&self) -> Option<OriginConfig> {
+        let url = self.origin.as_ref().or(self.mirror.as_ref())?;
+        Some(OriginConfig { url: url.clone(), is_mirror: self.mirror.is_some() })
     }
 
     /// The bootstrap node.
@@ -62,7 +72,7 @@ impl DemoConfig {
             bootstrap_unsaid: false,
             // One node founds the message history. After a restart the nodes continue it.
             found: number == 1,
-            origins: self.origin.iter().map(|url| (Self::CACHED_NAME.to_owned(), url.clone())).collect(),
+            origins: self.cached().map(|config| (Self::CACHED_NAME.to_owned(), config)).into_iter().collect(),
             buckets: vec!["demo".into()],
             warnings: ignored.iter().filter(|_| number == 1).map(|names| format!("the demo is always open, and ignores {names}")).collect(),
             // All of them share one machine.
@@ -94,6 +104,7 @@ mod tests {
             base_port,
             data: "d".into(),
             origin: None,
+            mirror: None,
             log_format: LogFormat::Pretty,
             log: "warn".into(),
         };

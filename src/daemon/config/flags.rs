@@ -113,6 +113,10 @@ pub struct NodeArgs {
     /// Use the same on all nodes; may be given several times. In the configuration file, changes need no restart
     #[arg(long, value_name = "NAME=URL", env = "GOSSIP_CDN_ORIGIN", value_delimiter = ',', help_heading = "Sites and origins")]
     pub(super) origin: Vec<String>,
+    /// Like --origin, for a package mirror or another server with public files: it gets its own host name instead of
+    /// the public one, cookies do not prevent caching, and pages without a lifetime are served during an outage
+    #[arg(long, value_name = "NAME=URL", env = "GOSSIP_CDN_MIRROR", value_delimiter = ',', help_heading = "Sites and origins")]
+    pub(super) mirror: Vec<String>,
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',', help_heading = "Sites and origins")]
     pub(super) allow_origin: Vec<String>,

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 use gossip_cdn_runtime::peers::host_of;
 use gossip_cdn_service::sites::captures_api;
 
-use super::{ConfigError, NodeConfig};
+use super::{ConfigError, NodeConfig, origins};
 
 /// Sorts the values into the node's names and the buckets by their names. Requests may use a name with any port.
 pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String, String>), ConfigError> {
@@ -40,9 +40,10 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
             "--host: {name} is already used for the node's own API; use a different host name for the bucket"
         )));
     }
-    match config.origins.keys().find(|name| is_own(name) || config.sites.contains_key(*name)) {
-        Some(name) => {
-            Err(ConfigError(format!("--origin: {name} is already used for the node's own API or a bucket; use a different host name")))
+    match config.origins.iter().find(|(name, _)| is_own(name) || config.sites.contains_key(*name)) {
+        Some((name, origin)) => {
+            let flag = origins::flag(origin.is_mirror);
+            Err(ConfigError(format!("{flag}: {name} is already used for the node's own API or a bucket; use a different host name")))
         }
         None => Ok(()),
     }

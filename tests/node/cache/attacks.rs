@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, ROOT, alive, eventually, send, send_raw};
 
-use super::origin::{FRESH, NAME, Origin, get, get_with, how, purge, try_ask};
+use super::origin::{FRESH, NAME, Origin, Seen, get, get_with, how, purge, try_ask};
 
 #[test]
 fn a_client_cannot_make_a_node_call_another_address() {
@@ -28,7 +28,8 @@ fn a_header_outside_the_key_does_not_poison_an_entry() {
         "" => wire.respond(200, FRESH, [seen.header("host"), seen.header("x-forwarded-host"), seen.header("x-original-url")].join(" ")),
         status => wire.respond(status.parse().unwrap(), "cache-control: public|last-modified: Sun, 09 Sep 2001 01:36:40 GMT", ""),
     });
-    let (nodes, page) = (origin.network(), format!("{} {NAME} ", origin.url.trim_start_matches("http://")));
+    let nodes = origin.network();
+    let page = format!("{NAME} {NAME} ");
     for (number, node) in nodes.iter().enumerate() {
         let path = format!("/{number}");
         assert!(["400", "403", "500", "501"].iter().all(|status| get_with(node, &path, &[("oops", status)]).status >= 400));
@@ -58,7 +59,7 @@ fn a_body_is_framed_again_and_headers_of_the_connection_stay_behind() {
 fn nobody_gets_anothers_page_and_no_secret_is_stored_or_passed_on() {
     let origin = Origin::start(|seen, wire| match seen.path.as_str() {
         "/login" => wire.respond(200, &format!("{FRESH}|set-cookie: user={}", seen.header("user")), ""),
-        "/varies" => wire.respond(200, "cache-control: public, max-age=600|vary: cookie", ""),
+        "/varies" => wire.respond(200, "cdn-cache-control: max-age=600|vary: cookie", ""),
         _ => wire.respond(200, FRESH, seen.header("cookie") + &seen.header("authorization")),
     });
     let nodes = origin.network();
@@ -105,6 +106,31 @@ fn an_applications_user_may_have_the_root_keys_name_and_locks_nobody_out() {
         status(ROOT) == 200
     });
     assert_eq!(node.ask(ROOT, "GET", "/status").status, 200);
+}
+
+#[test]
+fn a_login_that_is_bound_to_a_connection_serves_no_other_request() {
+    let origin = Origin::start(|first, wire| {
+        let mut user = String::new();
+        let mut next = Some(first.clone());
+        let mut earlier = 0;
+        while let Some(seen) = next {
+            if !seen.header("authorization").starts_with("Bearer") {
+                user += &seen.header("authorization");
+            }
+            wire.send(format!("HTTP/1.1 200 OK\r\nearlier: {earlier}\r\ncontent-length: {}\r\n\r\n{user}", user.len()));
+            next = Seen::read(&wire.0).ok();
+            earlier += 1;
+        }
+    });
+    let node = Node::start(&["--no-bootstrap", "--workers", "1", "--origin", &origin.flag()]);
+    for login in ["NTLM ada", "Negotiate ada", "Unheard-Of ada"] {
+        for method in ["GET", "POST"] {
+            assert_eq!(try_ask(&node, method, "/", &[("authorization", login)]).unwrap().text(), login);
+            assert!((0..4).all(|_| get(&node, "/").body.is_empty()), "{method} {login}");
+        }
+    }
+    eventually("other logins share connections", || get_with(&node, "/", &[("authorization", "Bearer a")]).header("earlier") != "0");
 }
 
 #[test]

@@ -5,10 +5,14 @@ use gossip_cdn_cluster::{Node, noise};
 use super::origin::{FRESH, MIB, Origin, Step, get, how, try_ask};
 
 #[test]
-fn a_stale_response_replaces_an_error_unless_the_origin_has_forbidden_that() {
+fn a_stale_response_replaces_an_error_if_the_origin_has_allowed_that() {
     let (step, reached) = Step::pair();
     let origin = Origin::start(move |seen, wire| match reached.get() {
-        0 => wire.respond(200, &format!("etag: \"1\"|cache-control: max-age=0, {}", seen.path.trim_start_matches('/')), "page"),
+        0 => wire.respond(
+            200,
+            &format!("etag: \"1\"|cache-control: max-age=0, stale-if-error=600, {}", seen.path.trim_start_matches('/')),
+            "page",
+        ),
         _ => wire.respond(503, "", "down"),
     });
     let nodes = origin.network();

@@ -61,7 +61,8 @@ impl Seen {
         self.headers.iter().filter(|(found, _)| found == name).map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(", ")
     }
 
-    fn read(stream: &TcpStream) -> io::Result<Self> {
+    /// The next request on a connection.
+    pub fn read(stream: impl io::Read) -> io::Result<Self> {
         let mut reader = BufReader::new(stream);
         let lines: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
         let [method, path, _] = lines.first().map_or("", String::as_str).split(' ').collect::<Vec<_>>()[..] else {
@@ -168,7 +169,12 @@ impl Origin {
 
     /// Three nodes of a closed network that know each other.
     pub fn network(&self) -> Vec<Node> {
-        let flags = ["--origin", &self.flag()];
+        self.network_as("--origin")
+    }
+
+    /// The same, with `--origin` or `--mirror`.
+    pub fn network_as(&self, kind: &str) -> Vec<Node> {
+        let flags = [kind, &self.flag()];
         let mut nodes = vec![Node::locked_with(&flags)];
         nodes.extend([nodes[0].add_member(&flags), nodes[0].add_member(&flags)]);
         eventually("all nodes know each other", || nodes.iter().all(|node| alive(node) == 3));

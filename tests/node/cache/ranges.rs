@@ -70,9 +70,12 @@ fn serve(seen: &Seen, wire: &mut Wire, tag: &str, file: &[u8]) {
     wire.file(seen, FRESH, tag, file);
 }
 
-fn begin_slow_slices(node: &Node) {
-    range(node, "/a", 0, 10);
-    range(node, "/a", MIB, 10);
+/// The slices go on arriving as long as the result is kept.
+fn begin_slow_slices(node: &Node) -> [ureq::Body; 2] {
+    [0, MIB].map(|start| {
+        let request = ureq::get(node.url("/a")).header("host", NAME).header("range", format!("bytes={start}-{}", start + MIB - 1));
+        request.call().unwrap().into_body()
+    })
 }
 
 #[test]
@@ -80,7 +83,7 @@ fn a_download_gets_the_new_version_while_slices_of_the_old_one_are_still_arrivin
     let (version, shown) = Step::pair();
     let origin = with_slow_slices(shown, serve);
     let nodes = origin.network();
-    nodes.iter().for_each(begin_slow_slices);
+    let _readers: Vec<_> = nodes.iter().map(begin_slow_slices).collect();
     version.raise();
     assert!(nodes.iter().all(|node| get(node, "/a").body == noise(SIZE, 1)));
 }
@@ -89,7 +92,7 @@ fn a_download_gets_the_new_version_while_slices_of_the_old_one_are_still_arrivin
 fn a_download_shares_the_slices_that_are_still_arriving_and_fetches_the_rest_once() {
     let origin = with_slow_slices(Step::default(), serve);
     let node = origin.node();
-    begin_slow_slices(&node);
+    let _readers = begin_slow_slices(&node);
     assert!(get(&node, "/a").body == noise(SIZE, 0));
     let asked: Vec<_> = origin.seen().iter().map(|seen| seen.header("range")).collect();
     assert_eq!(asked, ["bytes=0-1048575", "bytes=1048576-2097151", PROBE, "bytes=3145728-6291460"]);
@@ -103,7 +106,7 @@ fn a_download_succeeds_if_the_origin_refuses_its_probe() {
             _ => serve(seen, wire, tag, file),
         });
         let node = origin.node();
-        begin_slow_slices(&node);
+        let _readers = begin_slow_slices(&node);
         assert!(get(&node, "/a").body == noise(SIZE, 0), "{status}");
     }
 }
@@ -116,7 +119,7 @@ fn a_download_begins_even_if_the_origin_does_not_answer_its_probe() {
         serve(seen, wire, tag, file);
     });
     let node = origin.node();
-    begin_slow_slices(&node);
+    let _readers = begin_slow_slices(&node);
     let mut response = ureq::get(node.url("/a")).header("host", NAME).call().unwrap();
     step.raise();
     assert!(response.body_mut().read_to_vec().unwrap() == noise(SIZE, 0));
@@ -167,6 +170,18 @@ fn a_missing_slice_is_never_filled_with_what_one_client_gets() {
         assert_eq!(how(&get_with(node, path, &[("range", "bytes=0-9")])), "hit");
         assert!(range(node, path, SIZE - 10, 10) == file[SIZE - 10..]);
     }
+}
+
+#[test]
+fn a_missing_slice_is_not_filled_with_a_private_response_to_an_anonymous_request() {
+    let origin = Origin::start(|seen, wire| match seen.header("referer").as_str() {
+        "" => wire.file(seen, FRESH, "\"1\"", &noise(SIZE, 1)),
+        _ => wire.file(seen, "cache-control: private", "\"1\"", &noise(SIZE, 2)),
+    });
+    let node = origin.node();
+    range(&node, "/a", MIB - 10, 10);
+    assert!(get_with(&node, "/a", &[("range", "bytes=-10"), ("referer", "/other")]).body == noise(SIZE, 2)[SIZE - 10..]);
+    assert!(range(&node, "/a", SIZE - 10, 10) == noise(SIZE, 1)[SIZE - 10..]);
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn bodies_of_any_size_and_framing_are_cached() {
 #[test]
 fn an_origins_errors_and_redirects_reach_the_client_as_they_are() {
     let origin = Origin::start(|seen, wire| match seen.path.as_str() {
-        "/moved" => wire.respond(301, &format!("location: http://{}/moved/", seen.header("host")), ""),
+        "/moved" => wire.respond(301, &format!("location: http://{}/moved/", wire.0.local_addr().unwrap()), ""),
         _ => wire.respond(404, FRESH, ""),
     });
     let node = origin.node();
@@ -127,8 +127,8 @@ fn origins_in_the_configuration_file_change_without_a_restart() {
     std::fs::write(&file, "").unwrap();
     let node = Node::start(&["--no-bootstrap", "--config", file.to_str().unwrap()]);
     assert_eq!(get(&node, "/a").status, 421);
-    for (origin, text) in [(&one, "one"), (&other, "other")] {
-        std::fs::write(&file, format!("origin = [\"{}\"]", origin.flag())).unwrap();
+    for (setting, origin, text) in [("origin", &one, "one"), ("origin", &other, "other"), ("mirror", &one, "one")] {
+        std::fs::write(&file, format!("{setting} = [\"{}\"]", origin.flag())).unwrap();
         eventually("the node uses the new origin", || get(&node, "/a").text() == text);
     }
 }

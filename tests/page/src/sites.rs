@@ -8,7 +8,7 @@ use crate::browser::Browser;
 fn the_hit_rate_of_a_cache_is_shown_and_a_purge_empties_it() {
     let origin = Node::alone();
     origin.put_with("/shop/a.txt", &[("cache-control", "public, max-age=3600")], b"old");
-    let node = Node::start(&["--no-bootstrap", "--origin", &format!("shop.localhost={}", origin.server.url)]);
+    let node = Node::start(&["--no-bootstrap", "--mirror", &format!("shop.localhost={}", origin.server.url)]);
     let visit = || send("GET", &node.url("/shop/a.txt"), &[("host", "shop.localhost")], None).text();
     assert_eq!([visit(), visit(), visit()], ["old"; 3]);
     origin.put("/shop/a.txt", b"new");

@@ -1,0 +1,172 @@
+//! What a request shows about who may see its response.
+//!
+//! An origin can recognize a client by any header, such as `X-Api-Key`. So a request is *anonymous* only if all its
+//! headers are on a list, and only then does the cache go beyond what the origin has explicitly allowed.
+
+use actix_web::http::header::{self, HeaderMap, HeaderName};
+use serde::{Deserialize, Serialize};
+
+/// The headers that browsers, proxies and package managers send by themselves, in alphabetical order.
+const ANONYMOUS: &[&str] = &[
+    "accept",
+    "accept-charset",
+    "accept-encoding",
+    "accept-language",
+    "cache-control",
+    "cargo-protocol",
+    "cdn-loop",
+    "content-type",
+    "date",
+    "dnt",
+    "docker-distribution-api-version",
+    "from",
+    "git-protocol",
+    "icy-metadata",
+    "if-modified-since",
+    "if-none-match",
+    "if-range",
+    "npm-auth-type",
+    "npm-command",
+    "npm-in-ci",
+    "npm-scope",
+    "npm-session",
+    "origin",
+    "pacote-integrity",
+    "pacote-pkg-id",
+    "pacote-req-type",
+    "pacote-version",
+    "pragma",
+    "priority",
+    "purpose",
+    "range",
+    "referer",
+    "save-data",
+    "sec-ch-ua",
+    "sec-ch-ua-mobile",
+    "sec-ch-ua-platform",
+    "sec-fetch-dest",
+    "sec-fetch-mode",
+    "sec-fetch-site",
+    "sec-fetch-storage-access",
+    "sec-fetch-user",
+    "sec-gpc",
+    "sec-purpose",
+    "traceparent",
+    "tracestate",
+    "upgrade-insecure-requests",
+    "user-agent",
+    "via",
+    "x-amzn-trace-id",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+    "x-playback-session-id",
+    "x-request-id",
+    "x-requested-with",
+    "x-varnish",
+];
+
+/// The extensions of scripts, styles, fonts, pictures, audio and video. Documents and archives count as pages.
+const STATIC: &[&str] = &[
+    "aac", "apng", "avif", "bmp", "css", "eot", "flac", "gif", "ico", "jpeg", "jpg", "js", "jxl", "m4a", "m4s", "m4v", "mjs", "mkv", "mov",
+    "mp3", "mp4", "oga", "ogg", "ogv", "opus", "otf", "png", "svg", "ttf", "wasm", "wav", "webm", "webp", "woff", "woff2",
+];
+
+/// The strongest sign in a request by which the origin could recognize its client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Identity {
+    Anonymous,
+    /// A header that is not on the list. At a mirror, `Cookie` is no more than that.
+    OtherHeader,
+    Cookie,
+    Authorization,
+}
+
+/// What the rules need to know about a request. A stored response keeps the context of the request that fetched it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Context {
+    pub(crate) identity: Identity,
+    has_static_path: bool,
+    /// Whether the operator has declared the origin a mirror.
+    pub(super) is_mirror: bool,
+}
+
+impl Context {
+    /// The context of a request for `path`, which includes the query, with its headers as they go to the origin.
+    pub(crate) fn new(path: &str, headers: &HeaderMap, is_mirror: bool) -> Self {
+        let identity = if headers.contains_key(header::AUTHORIZATION) {
+            Identity::Authorization
+        } else if headers.contains_key(header::COOKIE) && !is_mirror {
+            Identity::Cookie
+        } else if headers.keys().all(is_anonymous_header) {
+            Identity::Anonymous
+        } else {
+            Identity::OtherHeader
+        };
+        Self { identity, has_static_path: is_static_path(path), is_mirror }
+    }
+
+    pub(super) fn is_anonymous(self) -> bool {
+        self.identity == Identity::Anonymous
+    }
+
+    pub(super) fn has_credentials(self) -> bool {
+        matches!(self.identity, Identity::Cookie | Identity::Authorization)
+    }
+
+    /// Whether a response with those headers is a static file. Many applications send a page for any path.
+    pub(super) fn is_static_file(self, response: &HeaderMap) -> bool {
+        let is_html = |kind: &[u8]| kind.windows(4).any(|word| word.eq_ignore_ascii_case(b"html"));
+        self.has_static_path && !response.get_all(header::CONTENT_TYPE).any(|kind| is_html(kind.as_bytes()))
+    }
+
+    /// Whether a response with those headers may get a heuristic lifetime from `Last-Modified`.
+    pub(super) fn allows_heuristic(self, response: &HeaderMap) -> bool {
+        self.is_mirror || self.is_anonymous() && self.is_static_file(response)
+    }
+}
+
+/// Whether an anonymous request may have this header.
+pub(super) fn is_anonymous_header(name: &HeaderName) -> bool {
+    ANONYMOUS.binary_search(&name.as_str()).is_ok()
+}
+
+fn is_static_path(path: &str) -> bool {
+    let path = path.split_once('?').map_or(path, |(path, _)| path);
+    path.rsplit_once('.').is_some_and(|(_, extension)| STATIC.iter().any(|known| known.eq_ignore_ascii_case(extension)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::examples::headers;
+
+    #[test]
+    fn a_request_is_anonymous_only_if_all_its_headers_are_on_the_list() {
+        assert!(ANONYMOUS.is_sorted());
+        for (lines, identity) in [
+            ("user-agent: a|accept: */*|sec-fetch-mode: cors|range: bytes=0-", Identity::Anonymous),
+            ("user-agent: a|x-api-key: 1", Identity::OtherHeader),
+            ("accept-token: 1", Identity::OtherHeader),
+            ("x-api-key: 1|cookie: a=b", Identity::Cookie),
+            ("cookie: a=b|authorization: x", Identity::Authorization),
+        ] {
+            assert_eq!(Context::new("/", &headers(lines), false).identity, identity, "{lines}");
+        }
+        assert_eq!(Context::new("/", &headers("cookie: a=b"), true).identity, Identity::OtherHeader);
+    }
+
+    #[test]
+    fn a_static_file_has_a_known_extension_and_is_not_html() {
+        for (path, response, is_static) in [
+            ("/a/b.css", "content-type: text/css", true),
+            ("/b.PNG?v=1.2", "", true),
+            ("/account/b.css", "content-type: Text/HTML; charset=utf-8", false),
+            ("/account?b.css", "", false),
+            ("/b.css/account", "", false),
+            ("/invoice.pdf", "", false),
+        ] {
+            assert_eq!(Context::new(path, &headers(""), false).is_static_file(&headers(response)), is_static, "{path}");
+        }
+    }
+}
