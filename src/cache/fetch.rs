@@ -132,7 +132,7 @@ impl Fetch {
     /// The origin has confirmed the old entry.
     async fn refresh(self, old: &Entry, confirmation: &Head) -> Fetched {
         let entry = Arc::new(self.entry(old.head.refreshed_by(confirmation), old.body.clone()));
-        if storing::may_store(&entry.head, &self.request.headers) {
+        if storing::may_renew(confirmation) && storing::may_store(&entry.head, &self.request.headers) {
             self.save(&entry).await;
             self.lead.land(Landing::Stored(Arc::clone(&entry), None));
         } else {

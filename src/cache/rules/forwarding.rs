@@ -126,7 +126,7 @@ pub(crate) fn remove_overrides(request: &mut HeaderMap) {
 }
 
 /// Gateways such as CGI do not distinguish a hyphen from an underscore, and some not from other punctuation either.
-fn as_gateways_read(name: &HeaderName) -> Cow<'_, str> {
+pub(super) fn as_gateways_read(name: &HeaderName) -> Cow<'_, str> {
     let is_like_hyphen = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
     let name = name.as_str();
     if name.contains(is_like_hyphen) { name.replace(is_like_hyphen, "-").into() } else { name.into() }

@@ -128,7 +128,10 @@ impl Head {
         if let Some(seconds) = self.directives.stale_if_error {
             return Some(seconds * 1000);
         }
-        (self.has_lifetime() || self.context.is_mirror && self.context.is_anonymous()).then_some(DAY)
+        let was_fresh = self.lifetime > Some(self.initial_age);
+        // A copy from the home of its URL may have become stale there.
+        let is_for_all = self.context.is_anonymous() && (self.has_lifetime() || self.context.is_mirror);
+        (was_fresh || is_for_all).then_some(DAY)
     }
 
     fn may_be_stale(&self, allowed: u64, now: WallTime) -> bool {
@@ -206,6 +209,14 @@ mod tests {
         ] {
             let (head, now) = (head(200, &format!("cache-control: {directives}")), after(seconds));
             assert_eq!((head.reuse(&HeaderMap::new(), now), head.may_replace_error(now)), (reuse, replaces_error), "{directives}");
+        }
+    }
+
+    #[test]
+    fn a_response_that_arrives_stale_replaces_an_error_only_if_its_request_was_anonymous() {
+        for (request, replaces_error) in [("", true), ("x-api-key: 1", false)] {
+            let head = head_in(Context::new("/a", &headers(request), false), 200, "cache-control: max-age=60|age: 100");
+            assert_eq!(head.may_replace_error(NOW), replaces_error, "{request}");
         }
     }
 

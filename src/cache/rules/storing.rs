@@ -5,6 +5,7 @@ use actix_web::http::header::{self, HeaderMap};
 
 use super::context::{Identity, is_anonymous_header};
 use super::fields::{Directives, items, joined};
+use super::forwarding::as_gateways_read;
 use super::{Context, Head};
 use crate::id::Id;
 
@@ -27,10 +28,33 @@ pub(crate) fn may_store(head: &Head, request: &HeaderMap) -> bool {
         && !directives.private
         && !headers.contains_key(header::SET_COOKIE)
         && !forbids_storing(request)
+        && !has_misspelt_variant(headers, request)
         && (!context.has_credentials() || may_store_despite_credentials(head))
         && (head.has_lifetime() || may_store_without_lifetime(head))
         && varying(headers).iter().all(|name| name != "*" && name.parse::<header::HeaderName>().is_ok())
         && groups(headers).is_some_and(|groups| groups.len() <= MAX_GROUPS)
+}
+
+/// Whether the headers of a 304 may become those of the stored response. If the origin may have recognized the client,
+/// the 304 must itself allow sharing: the permission in the stored response was given for another request.
+pub(crate) fn may_renew(confirmation: &Head) -> bool {
+    let Head { directives, context, .. } = confirmation;
+    if context.is_anonymous() {
+        return true;
+    }
+    let is_allowed = if context.has_credentials() {
+        may_store_despite_credentials(confirmation)
+    } else {
+        context.is_mirror || confirmation.has_lifetime()
+    };
+    is_allowed && !directives.private && !directives.no_store
+}
+
+/// Whether a request spells a header in `Vary` differently, such as `Accept_Language`. The origin may have read it, but
+/// the response would be stored as the variant without it.
+fn has_misspelt_variant(response: &HeaderMap, request: &HeaderMap) -> bool {
+    let names = varying(response);
+    request.keys().any(|sent| names.iter().any(|name| name != sent.as_str() && *name == as_gateways_read(sent)))
 }
 
 /// RFC 9111 is content with `public` or `s-maxage`, but frameworks send those for pages behind a login too.
@@ -156,6 +180,8 @@ mod tests {
             (200, "etag: \"1\"", "x-api-key: 1", false),
             (200, "cache-control: max-age=9", "x-api-key: 1", true),
             (200, "", "", false),
+            (200, "cache-control: max-age=9|vary: Accept-Language", "accept-language: de", true),
+            (200, "cache-control: max-age=9|vary: Accept-Language", "accept_language: de", false),
             (404, "", "", false),
             (200, "last-modified: Sun, 09 Sep 2001 01:36:40 GMT", "", false),
             (200, "cache-control: max-age=0", "", false),

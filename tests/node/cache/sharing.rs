@@ -211,3 +211,22 @@ fn a_304_for_a_user_does_not_renew_a_page_for_strangers() {
     assert_eq!(how(&strangers), "fwd=stale; fwd-status=304");
     assert!(!strangers.headers.contains_key("user"));
 }
+
+#[test]
+fn the_headers_of_a_304_for_a_known_client_reach_no_stranger() {
+    let origin = Origin::start(|seen, wire| {
+        let user = seen.header("cookie") + &seen.header("x-api-key");
+        if seen.header("if-none-match").is_empty() {
+            wire.respond(200, "etag: \"1\"|cdn-cache-control: max-age=1", "page");
+        } else {
+            wire.head(304, &format!("etag: \"1\"|x-token: of-{user}"));
+        }
+    });
+    let node = origin.node();
+    for header in ["cookie", "x-api-key"] {
+        let path = format!("/{header}");
+        get(&node, &path);
+        eventually("the user revalidates the page", || get_with(&node, &path, &[(header, "ada")]).header("x-token") == "of-ada");
+        assert_ne!(get(&node, &path).header("x-token"), "of-ada", "{header}");
+    }
+}
