@@ -140,6 +140,12 @@ impl Request {
             }
         }
         forwarding::hide_origin(&mut headers, &origin.config.url);
+        // By default, nginx redirects to the name in `Host` together with its own port.
+        if let Ok(url) = origin.config.url.parse::<http1::Uri>()
+            && let Some((scheme, port)) = url.scheme_str().zip(url.port_u16())
+        {
+            forwarding::hide_origin(&mut headers, &format!("{scheme}://{}:{port}", origin.name));
+        }
         let body =
             body.into_data_stream().inspect_ok(move |chunk| _ = origin.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed));
         let status = StatusCode::from_u16(parts.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY);

@@ -110,3 +110,13 @@ fn the_public_name_is_sent_in_tls_and_the_certificate_may_be_for_it_or_for_the_n
         }
     }
 }
+
+/// nginx 1.22 redirects like this from a folder's name to the folder, because `port_in_redirect` is on by default.
+#[test]
+fn a_redirect_to_the_public_name_with_the_origins_port_becomes_relative() {
+    let origin = Origin::start(|seen, wire| {
+        let port = wire.0.local_addr().unwrap().port();
+        wire.respond(301, &format!("location: http://{}:{port}/docs/", seen.header("host")), "");
+    });
+    assert_eq!(get(&origin.node(), "/docs").header("location"), "/docs/");
+}
