@@ -268,7 +268,12 @@ impl AsyncRead for Accepted {
         let before = buffer.filled().len();
         match version {
             Version::Http1(pipeline) => {
-                ready!(pipeline.poll_read(context, buffer, |context, buffer| connection.read_ahead.poll_read(stream, context, buffer)))?;
+                let read = pipeline.poll_read(context, buffer, |context, buffer| connection.read_ahead.poll_read(stream, context, buffer));
+                if pipeline.has_stopped_reading() {
+                    // Otherwise a few bytes after its request would hide that the client has left.
+                    connection.departure.advance(Phase::HalfClosed);
+                }
+                ready!(read)?;
             }
             Version::Http2(frames) => {
                 ready!(Pin::new(stream).poll_read(context, buffer))?;

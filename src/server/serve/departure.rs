@@ -16,7 +16,7 @@ use super::Connection;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Open,
-    /// The client sends nothing more.
+    /// The client sends nothing more, or the server would not notice if it left.
     HalfClosed,
     /// A handler has asked the server to close the connection.
     Abandoned,

@@ -99,6 +99,12 @@ impl Pipeline {
         }
     }
 
+    /// Whether the client has closed its side, or is so far ahead that the socket is not read to find that out.
+    pub(super) fn has_stopped_reading(&self) -> bool {
+        let waits_for_response = self.position.get() == Position::BeforeHead && self.progress.get() == Progress::Answering;
+        self.has_ended.get() || waits_for_response && self.held.borrow().len() >= MAX_HELD
+    }
+
     /// Notes that everything that actix-web had to send has been written.
     pub(super) fn on_flushed(&self) {
         if self.progress.get() == Progress::Buffered {

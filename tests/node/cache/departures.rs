@@ -93,3 +93,21 @@ fn a_client_that_closes_only_its_own_direction_gets_a_stored_page() {
     client.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("\r\n\r\n0"), "{response}");
 }
+
+#[test]
+fn bytes_after_a_request_do_not_hide_that_its_client_has_left() {
+    let (closed, counted) = Step::pair();
+    let origin = Origin::start(move |_, wire| {
+        ping_until_closed(wire, "");
+        counted.raise();
+    });
+    let node = origin.node();
+    let clients = [1, 10_000].map(|lines| {
+        let mut client = request(&node, &format!("/{lines}"), "");
+        client.write_all("\r\n".repeat(lines).as_bytes()).unwrap();
+        client
+    });
+    eventually("the requests have arrived", || origin.count() == 2);
+    drop(clients);
+    closed.wait_for(2);
+}
