@@ -74,10 +74,11 @@ impl LeakGuard {
         if guesses.len() >= BUDGET {
             return false;
         }
-        if root.secret.matches(secret) {
+        // A secret may contain a colon itself.
+        if root.secret.matches(secret) | root.secret.matches(credential.strip_suffix(':').unwrap_or(credential)) {
             return true;
         }
-        let guess = self.hasher.hash_one(secret);
+        let guess = self.hasher.hash_one(credential);
         if !guesses.contains(&guess) {
             guesses.push(guess);
         }
@@ -120,6 +121,14 @@ mod tests {
         assert!(finds(&guard, "admin:the-secret", 2));
         tokio::time::advance(WINDOW).await;
         assert!(finds(&guard, "admin:the-secret", 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_secret_with_a_colon_is_found_too() {
+        let root = RootKey { id: "admin".into(), secret: Secret::new("the:secret") };
+        for credential in ["admin:the:secret", "the:secret", "the:secret:"] {
+            assert!(LeakGuard::new().has_secret(&root, credential, [1, 1, 1, 1].into()), "{credential}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
