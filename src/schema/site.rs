@@ -113,7 +113,11 @@ impl Rules {
 
 /// The lines of a file with rules that are neither empty nor comments, with their numbers.
 fn rule_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    (1..).zip(text.trim_start_matches('\u{feff}').lines()).filter(|(_, line)| !line.trim().is_empty() && !line.trim().starts_with('#'))
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+    // A lone carriage return ends a line too, or a comment would hide the rules after it.
+    lines
+        .flat_map(|(number, line)| line.split('\r').map(move |part| (number, part)))
+        .filter(|(_, line)| !line.trim().is_empty() && !line.trim().starts_with('#'))
 }
 
 /// Whether a path is that of a page. Pages name other files, so they are sent last and never carried along.

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use gossip_cdn_client::get::part::hash_of;
 use gossip_cdn_model::ContentHash;
+use gossip_cdn_schema::keys::base_name;
+use gossip_cdn_schema::site::headers::{NO_PASSWORDS, is_password_rule};
 use gossip_cdn_schema::site::{RULE_FILES, Rules};
 use tokio::task::spawn_blocking;
 use walkdir::WalkDir;
@@ -13,7 +16,6 @@ use super::netlify;
 use crate::error::CommandError;
 use crate::put::is_hidden;
 use crate::screen::{Screen, printable};
-use gossip_cdn_client::get::part::hash_of;
 
 /// A site on the local disk.
 pub(super) struct Folder {
@@ -56,15 +58,25 @@ impl Folder {
     fn add(&mut self, file: &Path, is_regular: bool) -> Result<(), CommandError> {
         let refusal = |why: &str| CommandError::of_file("publish", file, &io::Error::other(why));
         let path = file.strip_prefix(&self.root).ok().and_then(Path::to_str).ok_or_else(|| refusal("its name is not UTF-8"))?;
+        let name = base_name(path).to_ascii_lowercase();
         match RULE_FILES.iter().position(|name| *name == path) {
             _ if !is_regular => return Err(refusal("it is not a regular file; replace a symbolic link with a copy")),
             _ if path == "readyz" || path.starts_with("-/assets/") => return Err(refusal("a node answers that path itself; rename it")),
             Some(which) => {
                 self.rules[which] = std::fs::read_to_string(file).map_err(|error| CommandError::of_file("read", file, &error))?
             }
-            None if path == netlify::FILE => {}
+            None if name == netlify::FILE => {}
+            // In another folder or spelling it is an ordinary file, which visitors could read.
+            None if name == "_headers" && has_password_rule(file)? => return Err(refusal(&format!("it has a password: {NO_PASSWORDS}"))),
             None => drop(self.files.insert(path.to_owned(), hash_of(file)?)),
         }
         Ok(())
     }
+}
+
+fn has_password_rule(file: &Path) -> Result<bool, CommandError> {
+    let bytes = std::fs::read(file).map_err(|error| CommandError::of_file("read", file, &error))?;
+    let text = String::from_utf8_lossy(&bytes);
+    let mut names = text.split(['\r', '\n']).filter_map(|line| Some(line.split_once(':')?.0.trim()));
+    Ok(names.any(|name| !name.starts_with('/') && is_password_rule(name)))
 }

@@ -89,6 +89,18 @@ fn a_password_rule_is_refused_by_publish_and_by_the_node() {
 }
 
 #[test]
+fn a_password_rule_is_not_published_from_another_folder_or_behind_other_line_ends() {
+    let node = Node::locked();
+    let hidden = format!("# comment\r{}", PASSWORD_RULE.replace('\n', "\r"));
+    for file in [("dist/_headers", PASSWORD_RULE), ("_Headers", PASSWORD_RULE), ("_headers", &hidden)] {
+        let said = Folder::with(&[("index.html", "for the team"), file]).publish(&node, &[]).expect(1).said;
+        assert!(said.contains("password") && !said.contains("hunter2"), "{said}");
+    }
+    Folder::with(&[("index.html", "for all"), ("dist/netlify.toml", "")]).publish(&node, &[]).expect(0);
+    assert_eq!(visit(&node, "/dist/netlify.toml").status, 404);
+}
+
+#[test]
 fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
     let node = Node::locked_with(&["--host", &format!("{NAME}=site")]);
     admin(&node, &["put", Folder::with(&[("index.html", "for the team")]).path(), "--to", "site", "--public"]).expect(0);
