@@ -6,6 +6,7 @@ use std::hint::black_box;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::model::sketch::{Decoder, Sketch, SketchHasher};
+use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_protocol::wire::RecordEntry;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version};
 use uuid::Uuid;
@@ -20,11 +21,9 @@ fn version(node: u8, stamp: u64, seen: &VectorClock) -> Version {
         sha256: Sha256Digest([node; 32]),
         size: 1024,
         media_type: "image/jpeg".to_owned(),
-        file_name: Some("photo of a summer.jpg".to_owned()),
-        object: None,
-        is_public: false,
+        kind: PayloadKind::Blob(Blob { file_name: Some("photo of a summer.jpg".to_owned()), ..Blob::default() }),
     };
-    Version { stamp: Stamp(stamp), origin, content: Content::Payload(payload), clock, more: Default::default() }
+    Version::new(Stamp(stamp), origin, Content::Payload(payload), clock)
 }
 
 /// A record of `siblings` concurrent versions, whose writers had all seen an earlier one.

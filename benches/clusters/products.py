@@ -133,9 +133,8 @@ class Nodes(Product):
         return node
 
     def await_copies(self, count):
-        # The settings of the bucket have a payload too.
         kept = lambda: sum(node.placement()["kept"] for node in self.cluster.running())
-        wait_until("exactly the right copies are kept", lambda: kept() == (count + 1) * self.copies)
+        wait_until("exactly the right copies are kept", lambda: kept() == count * self.copies)
 
 
 class Baseline(Nodes):

@@ -15,9 +15,7 @@ use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::guard::{Guards, host_name};
 use gossip_cdn_service::auth::Resource;
-use gossip_cdn_service::buckets::documents::{MaxRetention, Policy, PublicUploads};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
-use gossip_cdn_service::sites::SiteSettings;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{BucketUsage, KeyQuery, ListedObject};
 use serde::Deserialize;
@@ -209,17 +207,17 @@ impl BucketChange {
             None => {}
         }
         if self.public == Some(false) && self.prefix.is_empty() {
-            config.set_document(None::<&Policy>);
+            config.policy = None;
         }
         if self.public == Some(false)
-            && config.policy().read.iter().any(|open| open.starts_with(&self.prefix) || self.prefix.starts_with(open))
+            && config.policy_in_force().read.iter().any(|open| open.starts_with(&self.prefix) || self.prefix.starts_with(open))
         {
             return invalid("The bucket's policy makes this prefix public. Change the policy, or make the whole bucket private.");
         }
-        self.public_uploads.inspect(|is_allowed| config.set_document(is_allowed.then_some(&PublicUploads {})));
+        config.allows_public_uploads = self.public_uploads.unwrap_or(config.allows_public_uploads);
         self.keep_versions.as_deref().map_or(Ok(()), |text| versions::keep(config, text))?;
         if let Some(text) = &self.max_retention {
-            config.set_document(versions::max_retention(text)?.as_ref());
+            config.max_retention_days = versions::max_retention(text)?;
         }
         if self.public == Some(false) && config.is_public(&self.prefix) {
             return invalid("This prefix is inside a public bucket or prefix. Make the wider one private instead.");
@@ -239,7 +237,7 @@ impl BucketChange {
     }
 
     fn apply_to_site(&self, config: &mut BucketConfig, bucket: &str, request: &HttpRequest) -> Result<(), Error> {
-        let before = config.document::<SiteSettings>();
+        let before = config.site.take();
         let is_site = self.site.unwrap_or(before.is_some() && !(self.public == Some(false) && self.prefix.is_empty()));
         let mut site = before.unwrap_or_default();
         let mut removed = self.remove_domain.iter().flat_map(|names| names.split(','));
@@ -256,7 +254,7 @@ impl BucketChange {
             check_reserved_host(request)?;
             auth::service_of(request)?.add_domain(&mut site, bucket, name)?;
         }
-        config.set_document(is_site.then_some(&site));
+        config.site = is_site.then_some(site);
         Ok(())
     }
 }
@@ -300,11 +298,11 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         consistency: if service.barriers.is_strong(Resource::Bucket(&bucket.name))? { Consistency::Strong } else { Consistency::Eventual },
         public: bucket.config.is_public(""),
         listable: bucket.config.is_listable || bucket.config.may_all_list(""),
-        public_uploads: bucket.config.document::<PublicUploads>().is_some(),
-        site: bucket.config.document::<SiteSettings>().is_some(),
+        public_uploads: bucket.config.allows_public_uploads,
+        site: bucket.config.site.is_some(),
         site_names: service.sites.names(Some(&bucket.name)),
         keep_versions: versions::kept(&bucket.config),
-        max_retention: bucket.config.document().map_or_else(|| "none".to_owned(), |MaxRetention { days }| format!("{days}d")),
+        max_retention: bucket.config.max_retention_days.map_or_else(|| "none".to_owned(), |days| format!("{days}d")),
         public_prefixes: bucket.config.public_prefixes().into_iter().filter(|prefix| !prefix.is_empty()).collect(),
         name: bucket.name,
     })

@@ -59,6 +59,7 @@ pub(crate) async fn share(
         return Err(Denial::Lacks(Right::Read).into());
     }
     let path = path_to(&service, &shared).await?;
+    service.prepare_link(&shared).await?;
     let token = service.create_link(&principal, &shared, query.seconds.unwrap_or(WEEK))?;
     note(&request, |details| {
         details.subject = Some(path.clone());

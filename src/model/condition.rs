@@ -7,19 +7,22 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bucket::{BucketSettings, Incarnation};
 use crate::ids::{BlobId, ContentHash};
 use crate::object::edit::Edit;
-use crate::object::{TAG, UPLOAD};
 use crate::record::Record;
+use crate::record::json;
 use crate::stamp::Stamp;
 use crate::vector_clock::VectorClock;
-use crate::version::{Content, Payload, VersionId};
+use crate::version::{Content, Payload, PayloadKind, VersionId};
 
 /// What a write does to a blob.
 #[derive(Debug, Clone)]
 pub enum Change {
     /// Store these bytes. They are durable, or on their way to disk ahead of the record.
     Put(Payload),
+    /// Create a bucket, or replace its settings.
+    Configure(Arc<BucketSettings>),
     /// Delete the blob.
     Delete,
     /// Write the content of that live version again, over all others.
@@ -33,6 +36,7 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Put(payload) => write!(f, "put {}", payload.hash),
+            Self::Configure(settings) => write!(f, "configure {}", ContentHash::of(&json::to_bytes(settings))),
             Self::Delete => f.write_str("delete"),
             Self::Restore(version) => write!(f, "restore {version}"),
             Self::Edit(edit) => write!(f, "edit {:?}", edit.action),
@@ -77,13 +81,11 @@ pub enum Precondition {
     AbsentOrSame,
     /// The bucket of that name has no objects.
     BucketIsEmpty(String),
-    /// The blob's bucket has this incarnation, so it is not a later one of the same
-    /// name. The coordinator checks this in strong buckets, and answers [`Rejection::NoBucket`].
-    Incarnation(Stamp),
+    /// The blob's bucket has this incarnation, so it is not a later one of the same name. The coordinator checks this
+    /// in strong buckets, and answers [`Rejection::NoBucket`].
+    Incarnation(Incarnation),
     /// The winner has this stamp.
     Unchanged(Stamp),
-    /// Always holds. A coordinator that does not know edits cannot parse this, so it does not mistake one for a delete.
-    KnowsEdits,
 }
 
 /// The preconditions of a write. The default accepts anything.
@@ -118,7 +120,7 @@ pub enum Rejection {
     Locked,
     /// The GUID is that of an archived version, which only an edit of its key may change.
     Archived,
-    /// The object's metadata would exceed [`crate::object::MAX_HEADERS`].
+    /// The object's tags would exceed [`crate::object::MAX_HEADERS`].
     MetadataTooLarge,
     /// The coordinator belongs to a guest, which cannot sign the versions that it would have to derive from the request.
     GuestCoordinates,
@@ -128,8 +130,8 @@ impl Payload {
     /// Its entity tag at both APIs, without the quotation marks: the one that an S3 client's upload has given it, or
     /// else `b3-` and the beginning of its hash. The hyphen tells clients that this is no MD5.
     pub fn entity_tag(&self) -> String {
-        let noted = self.object.as_ref().and_then(|object| object.system_metadata.get(TAG));
-        noted.cloned().unwrap_or_else(|| format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag())))
+        let noted = self.object().and_then(|object| object.etag.clone());
+        noted.unwrap_or_else(|| format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag())))
     }
 }
 
@@ -145,36 +147,43 @@ impl Tag {
 
 impl Precondition {
     fn check(&self, record: &Record, content: &Content) -> Result<(), Rejection> {
-        let live = record.winner().and_then(|winner| Some((winner.written().wall().0 / 1000, winner.content.payload()?)));
-        let has_tag = |tags: &[Tag]| live.is_some_and(|(_, payload)| tags.iter().any(|tag| tag.names(payload)));
+        let live = record.winner().filter(|winner| !winner.content.is_tombstone());
+        let payload = live.and_then(|winner| winner.content.payload());
+        let written = live.map(|winner| winner.written().wall().0 / 1000);
+        let has_tag = |tags: &[Tag]| payload.is_some_and(|payload| tags.iter().any(|tag| tag.names(payload)));
         let holds = match self {
             Self::Exists => live.is_some(),
             Self::Absent => live.is_none(),
             Self::HasTag(tags) => has_tag(tags),
             Self::LacksTag(tags) => !has_tag(tags),
-            Self::Size(size) => live.is_none_or(|(_, payload)| payload.size == *size),
-            Self::ModifiedAt(second) => live.is_none_or(|(written, _)| written == *second),
-            Self::UnmodifiedSince(second) => live.is_none_or(|(written, _)| written <= *second),
+            Self::Size(size) => live.is_none() || payload.map_or(0, |payload| payload.size) == *size,
+            Self::ModifiedAt(second) => written.is_none_or(|written| written == *second),
+            Self::UnmodifiedSince(second) => written.is_none_or(|written| written <= *second),
             Self::Unchanged(stamp) => record.winner().is_some_and(|winner| winner.stamp == *stamp),
             Self::Clock(clock) => *clock == record.join(),
             Self::HasVersion(version) => return record.version(*version).map(drop).ok_or(Rejection::NoSuchVersion),
             Self::AbsentOrSame => {
-                let is_same = |held| content.payload().is_some_and(|new| without_upload(held) == without_upload(new));
-                return if record.payloads().all(is_same) { Ok(()) } else { Err(Rejection::Exists) };
+                let new = content.payload().map(without_attempt);
+                let is_same = |held: &Content| held.is_tombstone() || new.is_some() && held.payload().map(without_attempt) == new;
+                return if record.versions().iter().all(|version| is_same(&version.content)) { Ok(()) } else { Err(Rejection::Exists) };
             }
             // The record does not tell: see `Condition::empty_bucket` and `Condition::fits_bucket`.
-            Self::BucketIsEmpty(_) | Self::Incarnation(_) | Self::KnowsEdits => true,
+            Self::BucketIsEmpty(_) | Self::Incarnation(_) => true,
         };
         if holds { Ok(()) } else { Err(Rejection::Unexpected(record.winning_hash())) }
     }
 }
 
-/// Each attempt of a client may be another multipart upload, and gets another version id.
-fn without_upload(payload: &Payload) -> Payload {
+/// Removes what differs between the attempts of a client: the multipart upload, the version id and the time of expiry.
+fn without_attempt(payload: &Payload) -> Payload {
     let mut payload = payload.clone();
-    if let Some(object) = payload.object.as_mut().map(Arc::make_mut) {
-        object.system_metadata.remove(UPLOAD);
-        object.forget_version();
+    match &mut payload.kind {
+        PayloadKind::Blob(blob) => blob.expires = None,
+        PayloadKind::Object(object) => {
+            let object = Arc::make_mut(object);
+            object.upload = None;
+            object.forget_version();
+        }
     }
     payload
 }
@@ -203,18 +212,18 @@ impl Condition {
     }
 
     /// Whether the write may go into a bucket of that incarnation.
-    pub fn fits_bucket(&self, incarnation: Stamp) -> bool {
+    pub fn fits_bucket(&self, incarnation: Incarnation) -> bool {
         !self.0.iter().any(|precondition| matches!(precondition, Precondition::Incarnation(wanted) if *wanted != incarnation))
     }
 
     /// Whether `blob`, whose record is `before`, may get that content. The preconditions are checked only if the write
     /// could succeed otherwise (RFC 9110 section 13.2.1).
     pub fn judge(&self, blob: BlobId, before: &Record, content: &Content) -> Result<(), Rejection> {
-        if *content == Content::Tombstone {
+        if content.is_tombstone() {
             let winner = before.winner().ok_or(Rejection::Unknown)?;
             // S3 clients cannot see a sibling behind a tombstone, so a delete is their only way to remove its bytes.
-            let has_bytes = if blob.is_of_key() { before.payloads().next().is_some() } else { winner.content.payload().is_some() };
-            if !has_bytes {
+            let has_sibling = blob.is_of_key() && before.place().is_some();
+            if winner.content.is_tombstone() && !has_sibling {
                 return Err(Rejection::Deleted(winner.id()));
             }
         }
@@ -241,7 +250,6 @@ impl Condition {
             | Precondition::HasVersion(_)
             | Precondition::Incarnation(_)
             | Precondition::Unchanged(_)
-            | Precondition::KnowsEdits
             | Precondition::AbsentOrSame => 0,
         };
         self.0.iter().map(|precondition| 80 + of_one(precondition)).sum()
@@ -253,12 +261,13 @@ impl Change {
     pub fn content(&self, before: &Record) -> Result<Content, Rejection> {
         match self {
             Self::Put(payload) => Ok(Content::Payload(payload.clone())),
+            Self::Configure(settings) => Ok(Content::Bucket(Arc::clone(settings))),
             Self::Delete => Ok(Content::Tombstone),
             Self::Edit(edit) => edit.annotated(before.winner().ok_or(Rejection::Unknown)?).map(Content::Payload),
             Self::Restore(version) => {
                 before.winner().ok_or(Rejection::Unknown)?;
-                let source = before.version(*version).and_then(|version| version.content.payload());
-                Ok(Content::Payload(source.ok_or(Rejection::NoSuchVersion)?.clone()))
+                let source = before.version(*version).filter(|source| !source.content.is_tombstone());
+                Ok(source.ok_or(Rejection::NoSuchVersion)?.content.clone())
             }
         }
     }
@@ -284,10 +293,9 @@ mod tests {
         Record::from(vec![write(before, node(1), Stamp::at(WallTime(SECOND * 1000 + 999)).0, content)])
     }
 
-    /// An object with one entry of system metadata.
-    fn noting(name: &str, value: &str) -> Content {
-        let object = Object { system_metadata: [(name.to_owned(), value.to_owned())].into(), ..Object::new("app", "key") };
-        Content::Payload(Payload { object: Some(Arc::new(object)), ..payload(1).payload().unwrap().clone() })
+    fn object(etag: Option<&str>, upload: u128) -> Content {
+        let object = Object { etag: etag.map(Into::into), upload: Some(uuid::Uuid::from_u128(upload)), ..Object::new("app", "key") };
+        Content::Payload(Payload { kind: object.into(), ..payload(1).payload().unwrap().clone() })
     }
 
     fn judge(precondition: Precondition, before: &Record, content: &Content) -> Result<(), Rejection> {
@@ -322,6 +330,15 @@ mod tests {
     }
 
     #[test]
+    fn a_bucket_exists_although_it_has_no_payload() {
+        let bucket = Content::Bucket(BucketSettings::new("app", Incarnation(1), Default::default()).into());
+        let live = over(&Record::default(), bucket.clone());
+        assert_eq!(judge(Precondition::Absent, &live, &bucket), Err(Rejection::Unexpected(None)));
+        assert_eq!(judge(Precondition::AbsentOrSame, &live, &payload(1)), Err(Rejection::Exists));
+        assert_eq!(judge(Precondition::Exists, &live, &Content::Tombstone), Ok(()));
+    }
+
+    #[test]
     fn all_preconditions_must_hold() {
         let live = over(&Record::default(), payload(1));
         let holds = |size| Condition(vec![Precondition::Exists, Precondition::Size(size)]).judge(key(), &live, &payload(2)).is_ok();
@@ -334,17 +351,17 @@ mod tests {
         let has = |content: Content, tag: &str| {
             judge(Precondition::HasTag(vec![Tag::S3(tag.into())]), &over(&Record::default(), content), &payload(9)).is_ok()
         };
-        assert!(has(noting(TAG, "abc"), "abc") && has(payload(1), &derived));
-        assert!(!has(noting(TAG, "abc"), &derived) && !has(payload(1), "abc"));
+        assert!(has(object(Some("abc"), 1), "abc") && has(payload(1), &derived));
+        assert!(!has(object(Some("abc"), 1), &derived) && !has(payload(1), "abc"));
     }
 
     #[test]
     fn a_write_that_may_only_create_replaces_nothing_but_its_own_earlier_attempt() {
-        let first = over(&Record::default(), noting(UPLOAD, "one"));
+        let first = over(&Record::default(), object(None, 1));
         let create = |before: &Record, content| judge(Precondition::AbsentOrSame, before, &content);
-        assert_eq!(create(&first, noting(UPLOAD, "another")), Ok(()));
+        assert_eq!(create(&first, object(None, 2)), Ok(()));
         assert_eq!(create(&over(&first, Content::Tombstone), payload(2)), Ok(()));
-        for content in [noting(TAG, "one"), payload(2), Content::Tombstone] {
+        for content in [object(Some("one"), 1), payload(2), Content::Tombstone] {
             assert_eq!(create(&first, content), Err(Rejection::Exists));
         }
     }
@@ -360,7 +377,7 @@ mod tests {
     #[test]
     fn a_sibling_behind_a_tombstone_can_be_deleted_only_under_a_key() {
         let mut record = over(&Record::default(), Content::Tombstone);
-        record.insert(write(&Record::default(), node(2), 1, payload(1)));
+        record.insert(write(&Record::default(), node(2), 1, object(None, 1)));
         let delete = |blob| Condition::default().judge(blob, &record, &Content::Tombstone).is_ok();
         assert_eq!([key(), BlobId::random(OwnerId::FOUNDER, [0; 16])].map(delete), [true, false]);
     }

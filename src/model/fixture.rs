@@ -20,9 +20,7 @@ pub fn payload(n: u8) -> Content {
         sha256: Sha256Digest([n; 32]),
         size: 1,
         media_type: "text/plain".into(),
-        file_name: None,
-        object: None,
-        is_public: false,
+        kind: Default::default(),
     })
 }
 
@@ -31,7 +29,7 @@ pub fn write(record: &Record, origin: NodeId, at_least: u64, content: Content) -
     let mut clock = record.join();
     let stamp = Stamp(at_least.max(clock.greatest().0 + 1));
     clock.include(origin, stamp);
-    Version { stamp, origin, content, clock, more: Default::default() }
+    Version::new(stamp, origin, content, clock)
 }
 
 /// The horizon of a clock that was never set.

@@ -5,10 +5,10 @@
 //! again. The hash keys are derived from the cluster name, so the items of different clusters are unrelated.
 
 use crate::ids::BlobId;
-use crate::object::Object;
 use crate::record::Record;
+use crate::record::json;
 use crate::sketch::SketchHasher;
-use crate::version::Version;
+use crate::version::{Content, Payload, Version};
 
 /// The keyed hash of a GUID. Records are ordered by it, so a node finds the record of an item with one seek.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -113,42 +113,37 @@ impl ItemHasher {
     }
 }
 
-/// Hashes a version. Every field has a fixed length or follows its length, so no two records hash the same bytes.
+/// Hashes a version, except for the SHA-256 of its payload. Every field has a fixed length or follows its length, so no
+/// two records hash the same bytes.
 pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
-    let number = |hasher: &mut blake3::Hasher, n: u64| {
-        hasher.update(&n.to_le_bytes());
+    // The patterns name every field, so that a new one cannot be forgotten.
+    let Version { stamp, origin, content, clock, shares_second, archive, seal, coordinator, signature, more } = version;
+    hasher.update(&stamp.0.to_le_bytes()).update(origin.0.as_bytes());
+    hasher.update(&(clock.iter().len() as u64).to_le_bytes());
+    for (node, stamp) in clock.iter() {
+        hasher.update(node.0.as_bytes()).update(&stamp.0.to_le_bytes());
+    }
+    hasher.update(&[u8::from(*shares_second), u8::from(content.payload().is_some())]);
+    if let Content::Payload(Payload { hash, sha256: _, size, media_type, kind }) = content {
+        hasher.update(&hash.0).update(&size.to_le_bytes());
+        hash_field(hasher, Some(media_type));
+        hash_field(hasher, Some(json::to_bytes(kind)));
+    } else {
+        hash_field(hasher, (!content.is_tombstone()).then(|| json::to_bytes(content)));
+    }
+    hash_field(hasher, archive.as_ref().map(json::to_bytes));
+    hash_field(hasher, seal.as_ref().map(json::to_bytes));
+    hash_field(hasher, coordinator.map(|node| node.0));
+    hash_field(hasher, signature.as_ref().map(|signature| signature.0));
+    hash_field(hasher, (!more.is_empty()).then(|| json::to_bytes(more)));
+}
+
+/// Hashes a field that may be absent, or have any length.
+fn hash_field(hasher: &mut blake3::Hasher, field: Option<impl AsRef<[u8]>>) {
+    match field {
+        Some(bytes) => hasher.update(&[1]).update(&(bytes.as_ref().len() as u64).to_le_bytes()).update(bytes.as_ref()),
+        None => hasher.update(&[0]),
     };
-    number(hasher, version.stamp.0);
-    hasher.update(version.origin.0.as_bytes());
-    number(hasher, version.clock.iter().len() as u64);
-    for (node, stamp) in version.clock.iter() {
-        hasher.update(node.0.as_bytes());
-        number(hasher, stamp.0);
-    }
-    let payload = version.content.payload();
-    let object = payload.and_then(|payload| payload.object.as_deref());
-    let flags = [payload.is_some(), !version.more.is_empty(), object.is_some(), payload.is_some_and(|payload| payload.is_public)];
-    number(hasher, flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag)));
-    if let Some(payload) = payload {
-        hasher.update(&payload.hash.0);
-        number(hasher, payload.size);
-        number(hasher, payload.media_type.len() as u64);
-        hasher.update(payload.media_type.as_bytes());
-        // The length plus one, so that no name and an empty name differ.
-        number(hasher, payload.file_name.as_ref().map_or(0, |name| name.len() as u64 + 1));
-        hasher.update(payload.file_name.as_deref().unwrap_or_default().as_bytes());
-    }
-    if !version.more.is_empty() {
-        number(hasher, version.more.len() as u64);
-    }
-    if let Some(object) = object {
-        number(hasher, object.headers.len() as u64);
-        number(hasher, object.system_metadata.len() as u64);
-    }
-    for text in version.more.iter().flat_map(|(name, text)| [name, text]).chain(object.into_iter().flat_map(Object::texts)) {
-        number(hasher, text.len() as u64);
-        hasher.update(text.as_bytes());
-    }
 }
 
 /// The first eight bytes of a hash as a number.
@@ -189,7 +184,7 @@ mod tests {
         assert_ne!(same, item(|version| version.stamp.0 += 1));
         assert_ne!(same, item(|version| version.clock.include(node(2), crate::stamp::Stamp(1))));
         assert_ne!(same, item(|version| version.content = payload(2)));
-        assert_ne!(same, item(|version| version.content = crate::version::Content::Tombstone));
+        assert_ne!(same, item(|version| version.content = Content::Tombstone));
         assert_ne!(same, item(|version| drop(version.more.insert("name".into(), "text".into()))));
         assert_ne!(same.key, hasher.item(BlobId(uuid::Uuid::from_u128(2)), &Record::default()).key);
         assert_ne!(same.key, ItemHasher::new("b").item(blob, &Record::default()).key, "clusters are unrelated");

@@ -4,7 +4,7 @@
 //! | subject | modules |
 //! |---|---|
 //! | ids and time | [`ids`], [`time`], [`stamp`], [`vector_clock`], [`horizon`] |
-//! | blobs | [`version`], [`record`], [`object`], [`condition`] |
+//! | blobs | [`version`], [`record`], [`object`], [`bucket`], [`condition`] |
 //! | comparing sets of records | [`item`], [`sketch`], [`summary`] |
 //! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
 //! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::keeping`] |
@@ -12,6 +12,7 @@
 //! | for tests | [`fixture`], [`planted`] |
 
 pub mod admission;
+pub mod bucket;
 pub mod condition;
 pub mod error;
 pub mod fixture;

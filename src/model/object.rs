@@ -3,59 +3,107 @@
 //! An object is an ordinary blob, so gossip, conflict resolution and repair need no special rules for it.
 //!
 //! 1. Its GUID is a hash of owner, bucket and key ([`BlobId::of_key`]). One bit distinguishes it from a random GUID.
-//! 2. A hash cannot be reversed, but listings need the key. So every version with a payload must carry the bucket and
+//! 2. A hash cannot be reversed, but listings need the key. So every version but a tombstone must carry the bucket and
 //!    key that match its GUID, or the version is rejected. As a result, an overwrite cannot make a key disappear from
 //!    listings. Only a delete can.
-//! 3. A bucket's settings are stored as the object with the empty key.
+//! 3. No object has the empty key. Its GUID is that of the bucket's settings ([`crate::bucket`]).
 //! 4. The earlier versions of a key are objects too, with GUIDs of their own ([`archive`]).
 
 pub mod archive;
+pub mod checksum;
 pub mod edit;
 pub mod lock;
+pub mod parts;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
+use self::checksum::Checksum;
+use self::lock::Retention;
+use self::parts::{MAX_PARTS_BYTES, Part, Parts};
+use crate::bucket::MAX_CONFIG;
 use crate::ids::BlobId;
 use crate::owner::OwnerId;
-use crate::version::Content;
+use crate::record::json::is_default;
+use crate::stamp::Stamp;
 
 /// Longest key, in bytes, as in S3.
 pub const MAX_KEY: usize = 1024;
-/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::system_metadata`] may have as
-/// many.
+/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::tags`] may have as many.
 pub const MAX_HEADERS: usize = 8 << 10;
 /// The headers that an object keeps, besides those that begin with [`USER_HEADERS`].
 pub const HEADERS: [&str; 5] = ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
 /// The beginning of the headers that users invent.
 pub const USER_HEADERS: &str = "x-amz-meta-";
-/// In [`Object::system_metadata`]: the entity tag that S3 clients get, without its quotation marks.
-pub const TAG: &str = "etag";
-/// In [`Object::system_metadata`]: the id of the multipart upload that made the object.
-pub const UPLOAD: &str = "upload";
-/// The entry of a bucket's settings that has its lifecycle rules. A store schedules the keys of such a bucket.
-pub const LIFECYCLE: &str = "lifecycle";
+/// Longest entity tag, in bytes. That of a multipart upload has at most 38.
+const MAX_ETAG: usize = 64;
 /// The bit of a GUID's ninth byte that marks an object.
 const MARK: u8 = 0b10_0000;
 
-/// Where a payload lies, and what its readers get with it.
+/// The fields of an object: its bucket and key, and its metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Object {
     /// The name of its bucket: see [`is_bucket_name`].
     pub bucket: String,
     /// Its key, at most [`MAX_KEY`] bytes.
     pub key: String,
     /// The headers that its uploader sent for its readers, by their names in lower case: see [`is_kept_header`].
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub headers: BTreeMap<String, String>,
-    /// What the node noted: the entity tag, checksums and sizes of parts, or the settings of a bucket.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", rename = "facts")]
-    pub system_metadata: BTreeMap<String, String>,
+    /// Its entity tag without the quotation marks, if an S3 client uploaded it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub etag: Option<String>,
+    /// The checksum that its uploader asked for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub checksum: Option<Checksum>,
+    /// The parts in which it was uploaded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub parts: Parts,
+    /// The multipart upload that made it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub upload: Option<Uuid>,
+    /// Who may read it; `None` if it follows its bucket.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub acl: Option<Acl>,
+    /// Its tags.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tags: Tags,
+    /// Its retention, even if that has ended.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retention: Option<Retention>,
+    /// Whether its legal hold is on; `None` if it never had one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub legal_hold: Option<bool>,
+    /// The stamp of its upload, if that may differ from the stamp of its record.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub written: Option<Stamp>,
+    /// Whether [`Self::written`] is also the id of this version. Otherwise it is the null version.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_id: bool,
+    /// Whether it is an earlier version of its key: see [`archive`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_archived: bool,
 }
 
-/// Why an object cannot be written.
+/// The access control list of an object. There is one owner, so it says only whether everybody may read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Acl {
+    /// A reader needs a key, even in a public bucket.
+    Private,
+    /// Everybody may read.
+    PublicRead,
+}
+
+/// The tags of a bucket or an object: values by their keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Tags(pub BTreeMap<String, String>);
+
+/// Why an object, or the settings of a bucket, cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
     /// See [`is_bucket_name`].
@@ -65,11 +113,20 @@ pub enum ObjectError {
     #[error("a key must not exceed {MAX_KEY} bytes, or contain a `.` or `..` segment or a control character other than tab, CR or LF")]
     Key,
     /// Beyond [`MAX_HEADERS`].
-    #[error("the headers of an object must not exceed {MAX_HEADERS} bytes in total")]
+    #[error("neither the headers nor the tags of an object may exceed {MAX_HEADERS} bytes in total")]
     HeadersTooLarge,
     /// A node sends these headers to browsers, so another owner's node must not choose them freely.
-    #[error("a header of the object is not supported, or contains a control character")]
+    #[error("a header of the object is not supported, or a header or a tag contains a control character")]
     Header,
+    /// Beyond [`MAX_PARTS_BYTES`].
+    #[error("the sizes and checksums of the parts exceed {MAX_PARTS_BYTES} bytes; upload parts of one size, or fewer parts")]
+    PartsTooLarge,
+    /// No node makes such an object.
+    #[error("the entity tag, the checksum, the parts or the version id of the object are malformed")]
+    Inconsistent,
+    /// Beyond [`MAX_CONFIG`].
+    #[error("the settings of a bucket, with its rules and its policy, must fit into {MAX_CONFIG} bytes")]
+    SettingsTooLarge,
     /// The GUID and the key do not belong together.
     #[error("this GUID identifies an object in a bucket; write to the object by its bucket and key instead")]
     Misplaced,
@@ -87,39 +144,62 @@ pub fn is_kept_header(name: &str) -> bool {
     HEADERS.contains(&name) || name.starts_with(USER_HEADERS)
 }
 
+/// Checks the name of a bucket and a key, which may be empty.
+pub fn check_place(bucket: &str, key: &str) -> Result<(), ObjectError> {
+    if !is_bucket_name(bucket) {
+        Err(ObjectError::Bucket)
+    } else if key.len() > MAX_KEY || has_control(key, b"\t\n\r") || key.split('/').any(|part| matches!(part, "." | "..")) {
+        Err(ObjectError::Key)
+    } else {
+        Ok(())
+    }
+}
+
+fn has_control(text: &str, allowed: &[u8]) -> bool {
+    text.bytes().any(|byte| byte.is_ascii_control() && !allowed.contains(&byte))
+}
+
+impl Acl {
+    /// Its name in S3.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Private => "private",
+            Self::PublicRead => "public-read",
+        }
+    }
+}
+
 impl Object {
     /// An object without headers.
     pub fn new(bucket: &str, key: &str) -> Self {
         Self { bucket: bucket.to_owned(), key: key.to_owned(), ..Self::default() }
     }
 
-    /// The GUID of its record, if its bucket belongs to that owner.
-    pub fn id(&self, owner: OwnerId) -> BlobId {
-        if self.is_archived() {
-            return BlobId::of_archived(owner, &self.bucket, &self.key, self.version_id());
-        }
-        BlobId::of_key(owner, &self.bucket, &self.key)
+    /// Its parts in their order. There are none if it was uploaded in one piece.
+    pub fn part_list(&self) -> Vec<Part> {
+        self.parts.list(self.checksum.as_ref().map(|checksum| checksum.algorithm))
     }
 
-    /// Checks its names and headers.
+    /// Checks all fields. Each has a limit of its own, so a later tag, lock or version id never makes an object too
+    /// large.
     pub fn validate(&self) -> Result<(), ObjectError> {
-        if !is_bucket_name(&self.bucket) {
-            return Err(ObjectError::Bucket);
+        check_place(&self.bucket, &self.key)?;
+        for map in [&self.headers, &self.tags.0] {
+            if texts(map).map(String::len).sum::<usize>() > MAX_HEADERS {
+                return Err(ObjectError::HeadersTooLarge);
+            } else if texts(map).any(|text| has_control(text, b"\t")) {
+                return Err(ObjectError::Header);
+            }
         }
-        let has_control = |text: &str, but: &[u8]| text.bytes().any(|byte| byte.is_ascii_control() && !but.contains(&byte));
-        if self.key.len() > MAX_KEY || has_control(&self.key, b"\t\n\r") || self.key.split('/').any(|part| matches!(part, "." | "..")) {
-            return Err(ObjectError::Key);
+        if !self.headers.keys().all(|name| is_kept_header(name)) {
+            return Err(ObjectError::Header);
         }
-        if [&self.headers, &self.system_metadata].into_iter().any(|map| texts(map).map(String::len).sum::<usize>() > MAX_HEADERS) {
-            return Err(ObjectError::HeadersTooLarge);
+        let has_bad_etag = self.etag.as_ref().is_some_and(|etag| etag.len() > MAX_ETAG || has_control(etag, b""));
+        let has_bad_checksum = self.checksum.as_ref().is_some_and(|sum| sum.digest.0.len() != sum.algorithm.digest_size());
+        if has_bad_etag || has_bad_checksum || self.has_id && self.written.is_none() {
+            return Err(ObjectError::Inconsistent);
         }
-        let is_plain = texts(&self.headers).chain(texts(&self.system_metadata)).all(|text| !has_control(text, b"\t"));
-        if is_plain && self.headers.keys().all(|name| is_kept_header(name)) { Ok(()) } else { Err(ObjectError::Header) }
-    }
-
-    /// All its texts, in a fixed order.
-    pub(crate) fn texts(&self) -> impl Iterator<Item = &String> {
-        [&self.bucket, &self.key].into_iter().chain(texts(&self.headers)).chain(texts(&self.system_metadata))
+        self.parts.validate(self.checksum.as_ref().map(|checksum| checksum.algorithm))
     }
 }
 
@@ -133,7 +213,7 @@ impl BlobId {
         let hash = blake3::hash(["gossip-cdn object 1", bucket, key].join("\0").as_bytes());
         let mut bytes = Self::random(owner, std::array::from_fn(|n| hash.as_bytes()[n])).0.into_bytes();
         bytes[8] |= MARK;
-        Self(uuid::Uuid::from_bytes(bytes))
+        Self(Uuid::from_bytes(bytes))
     }
 
     /// Whether it is made from a bucket and a key.
@@ -142,41 +222,9 @@ impl BlobId {
     }
 }
 
-impl Content {
-    /// Checks that a version of that blob may have this content.
-    pub fn fits(&self, blob: BlobId) -> Result<(), ObjectError> {
-        let Some(payload) = self.payload() else { return Ok(()) };
-        match (&payload.object, blob.owner()) {
-            (None, _) if !blob.is_of_key() => Ok(()),
-            (Some(object), Some(owner)) if blob == object.id(owner) => object.validate(),
-            _ => Err(ObjectError::Misplaced),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::fixture::payload;
-    use crate::version::Payload;
-
-    fn content(object: Object) -> Content {
-        Content::Payload(Payload { object: Some(Arc::new(object)), ..payload(1).payload().unwrap().clone() })
-    }
-
-    #[test]
-    fn the_guid_of_a_key_takes_only_that_key_or_a_tombstone() {
-        let (blob, random) = (BlobId::of_key(OwnerId(7), "assets", "a"), BlobId::random(OwnerId(7), [0xff; 16]));
-        assert_eq!((blob.owner(), blob.is_of_key(), random.is_of_key()), (Some(OwnerId(7)), true, false));
-        assert_eq!(content(Object::new("assets", "a")).fits(blob), Ok(()));
-        assert_eq!(Content::Tombstone.fits(blob), Ok(()));
-        for other in [payload(1), content(Object::new("assets", "b")), content(Object::new("asset", "sa"))] {
-            assert_eq!(other.fits(blob), Err(ObjectError::Misplaced));
-        }
-        assert_eq!(content(Object::new("assets", "a")).fits(random), Err(ObjectError::Misplaced));
-    }
 
     #[test]
     fn names_keys_and_headers_have_rules() {
@@ -191,6 +239,8 @@ mod tests {
         }
         let with = |name: &str, value: &str| Object { headers: [(name.into(), value.into())].into(), ..Object::new("abc", "a") }.validate();
         assert_eq!(with("x-amz-meta-a", "ü"), Ok(()));
+        let tags = Tags([("name".into(), "a".repeat(MAX_HEADERS))].into());
+        assert_eq!(Object { tags, ..Object::new("abc", "a") }.validate(), Err(ObjectError::HeadersTooLarge));
         assert_eq!(with("set-cookie", "a=b"), Err(ObjectError::Header));
         assert_eq!(with("expires", "a\nb"), Err(ObjectError::Header));
         assert_eq!(with("expires", &"a".repeat(MAX_HEADERS)), Err(ObjectError::HeadersTooLarge));

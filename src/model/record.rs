@@ -13,6 +13,8 @@
 //!    recovery. Otherwise the last writer wins: the winner has the greatest hybrid logical clock timestamp, and the id
 //!    of the writing node breaks ties.
 
+pub mod json;
+
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -20,7 +22,7 @@ use crate::horizon::Horizon;
 use crate::ids::ContentHash;
 use crate::planted::{Bug, is_planted};
 use crate::vector_clock::VectorClock;
-use crate::version::{Content, Malformed, Payload, Version, VersionId};
+use crate::version::{Content, Malformed, Payload, PayloadKind, Version, VersionId};
 
 /// Largest record, in bytes of JSON. A node neither accepts a larger one nor makes one by merging.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -37,12 +39,13 @@ pub struct Record {
     versions: Vec<Version>,
 }
 
-// Reading merges the versions, so every record becomes an antichain in order, whatever a peer or an older release
-// wrote.
+// Reading merges the versions, so every record becomes an antichain in order, whatever a peer wrote.
 impl From<Vec<Version>> for Record {
     fn from(versions: Vec<Version>) -> Self {
         let mut record = Self::default();
-        versions.into_iter().for_each(|version| _ = record.insert(version));
+        for version in versions {
+            record.insert(version);
+        }
         record
     }
 }
@@ -64,7 +67,7 @@ impl Record {
         &self.versions
     }
 
-    /// The payloads of the live versions, in the same order. Tombstones have none.
+    /// The payloads of the live versions, in the same order. Only blobs and objects have one.
     pub fn payloads(&self) -> impl Iterator<Item = &Payload> {
         self.versions.iter().filter_map(|version| version.content.payload())
     }
@@ -74,7 +77,17 @@ impl Record {
         self.versions.first()
     }
 
-    /// The payload of the winner; `None` if the blob was never written, or is deleted.
+    /// Whether the blob was written and is not deleted.
+    pub fn is_live(&self) -> bool {
+        self.winner().is_some_and(|winner| !winner.content.is_tombstone())
+    }
+
+    /// The bucket and the key that its versions name: see [`Content::place`].
+    pub fn place(&self) -> Option<(&str, &str)> {
+        self.versions.iter().find_map(|version| version.content.place())
+    }
+
+    /// The payload of the winner, if it has one.
     pub fn winning_hash(&self) -> Option<ContentHash> {
         Some(self.winner()?.content.payload()?.hash)
     }
@@ -155,14 +168,27 @@ pub fn record_size(record: &Record) -> usize {
 pub fn version_size(version: &Version) -> usize {
     let more: usize = version.more.iter().map(|(name, value)| text_size(name) + text_size(value) + 8).sum();
     let clock_entry = 60;
-    content_size(&version.content) + more + clock_entry * version.clock.iter().len()
+    let optional = [
+        (version.shares_second, 24),
+        (version.archive.is_some(), 96),
+        (version.seal.is_some(), 256),
+        (version.coordinator.is_some(), 56),
+        (version.signature.is_some(), 104),
+    ];
+    let optional: usize = optional.into_iter().filter_map(|(is_present, size)| is_present.then_some(size)).sum();
+    content_size(&version.content) + optional + more + clock_entry * version.clock.iter().len()
 }
 
-/// The same for a version without its clock and its further fields.
+/// The same for a version without its clock and its optional fields.
 pub fn content_size(content: &Content) -> usize {
-    let texts = content.payload().map_or(0, |payload| text_size(&payload.media_type) + payload.file_name.as_deref().map_or(0, text_size));
-    let object = content.payload().and_then(|payload| payload.object.as_deref());
-    340 + texts + object.map_or(0, |object| 64 + object.texts().map(|part| text_size(part) + 3).sum::<usize>())
+    let own = match content {
+        Content::Tombstone => 0,
+        Content::Payload(Payload { media_type, kind: PayloadKind::Blob(blob), .. }) => text_size(media_type) + json::size(blob),
+        Content::Payload(Payload { media_type, kind: PayloadKind::Object(object), .. }) => text_size(media_type) + json::size(object),
+        Content::DeleteMarker(marker) => json::size(marker),
+        Content::Bucket(settings) => json::size(settings),
+    };
+    340 + own
 }
 
 fn text_size(text: &str) -> usize {

@@ -22,7 +22,7 @@ use crate::text_serde;
 pub struct SecretKey(Box<SigningKey>);
 
 /// A signature. Its text is base64url.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Signature(pub [u8; 64]);
 
 impl SecretKey {

@@ -25,7 +25,7 @@ impl Add<Duration> for Instant {
 }
 
 /// Milliseconds since 1970 by the wall clock, which may be wrong and may jump. Timers do not use it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 
 /// The current time on both clocks.

@@ -1,16 +1,22 @@
 //! Blob versions. Each write creates a version, which either describes the new content or is a tombstone that marks a
 //! delete. [`crate::record`] resolves conflicts between versions.
 
+mod content;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::content::{Blob, Content, Payload, PayloadKind};
+use crate::admission::Seal;
 use crate::horizon::Horizon;
-use crate::ids::{ContentHash, NameError, NodeId, Sha256Digest};
+use crate::ids::{NameError, NodeId};
+use crate::object::archive::ArchiveLink;
 use crate::object::{Object, ObjectError};
+use crate::record::json::is_default;
+use crate::signing::Signature;
 use crate::stamp::Stamp;
 use crate::text_serde;
 use crate::time::WallTime;
@@ -19,10 +25,6 @@ use crate::vector_clock::VectorClock;
 /// Longest media type and file name of a payload, in bytes. File systems stop at 255; the rest is headroom for other
 /// scripts.
 pub const MAX_TEXT: usize = 1024;
-/// The name in [`Version::more`] that marks a version which covers another one of the same second.
-const SAME_SECOND: &str = "same-second";
-/// The name in [`Version::more`] of the time at which a blob is to be deleted, in milliseconds since 1970.
-const EXPIRES: &str = "expires";
 /// Most bytes in [`Version::more`], names and texts together.
 pub const MAX_MORE: usize = 16 << 10;
 /// Largest payload size that a node accepts from another one, in bytes: a pebibyte, so that sums of sizes do not
@@ -56,87 +58,33 @@ impl FromStr for VersionId {
 
 text_serde!(VersionId);
 
-/// The content that a version gives its blob.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(from = "Option<Payload>", untagged)]
-pub enum Content {
-    /// Deleted.
-    Tombstone,
-    /// These bytes.
-    Payload(Payload),
-}
-
-impl Content {
-    /// The payload, unless this is a tombstone.
-    pub fn payload(&self) -> Option<&Payload> {
-        match self {
-            Self::Payload(payload) => Some(payload),
-            Self::Tombstone => None,
-        }
-    }
-
-    /// Checks the size and the texts of a payload that another node describes.
-    pub fn validate(&self) -> Result<(), Malformed> {
-        let Some(payload) = self.payload() else { return Ok(()) };
-        let texts = || std::iter::once(&payload.media_type).chain(&payload.file_name);
-        if payload.size > MAX_SIZE {
-            Err(Malformed::TooLarge)
-        } else if texts().any(|text| text.len() > MAX_TEXT) {
-            Err(Malformed::TextTooLong)
-        } else if texts().any(|text| text.chars().any(char::is_control)) {
-            Err(Malformed::ControlCharacter)
-        } else {
-            Ok(())
-        }
-    }
-}
-
-impl From<Option<Payload>> for Content {
-    fn from(payload: Option<Payload>) -> Self {
-        payload.map_or(Self::Tombstone, Self::Payload)
-    }
-}
-
-/// The description of a payload: what its uploader said, and what the node measured.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Payload {
-    /// BLAKE3 of the bytes.
-    pub hash: ContentHash,
-    /// SHA-256 of the bytes.
-    pub sha256: Sha256Digest,
-    /// Length in bytes.
-    pub size: u64,
-    /// Media type, at most [`MAX_TEXT`] bytes.
-    pub media_type: String,
-    /// File name, at most [`MAX_TEXT`] bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub file_name: Option<String>,
-    /// Its bucket and key, if it has them. They are shared because a write copies its payload many times.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub object: Option<Arc<Object>>,
-    /// Whether a locked node serves this blob without a key. Objects follow the settings of their bucket instead.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not", rename = "public")]
-    pub is_public: bool,
-}
-
-impl Payload {
-    /// Whether it holds the settings of a bucket, which have no bytes.
-    pub fn is_settings(&self) -> bool {
-        self.size == 0 && self.object.as_ref().is_some_and(|object| object.key.is_empty())
-    }
-}
-
 /// One write of one blob.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Version {
     /// When it was written, on the hybrid clock of its origin.
     pub stamp: Stamp,
     /// The node that wrote it, or the history if it was an ordered write.
     pub origin: NodeId,
-    /// The bytes, or a tombstone.
+    /// What was written.
     pub content: Content,
     /// All writes of this blob that its writer had seen, this one included.
     pub clock: VectorClock,
+    /// Whether it covers a version of the same second. A date in whole seconds, as in HTTP, cannot tell the two apart.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shares_second: bool,
+    /// In a bucket with versioning, the link between a key and its archived versions.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub archive: Option<ArchiveLink>,
+    /// The writer's signature of its request, if the write was ordered where a guest may vote.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub seal: Option<Box<Seal>>,
+    /// The node that has made and signed it, if the write was ordered in a closed network.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub coordinator: Option<NodeId>,
+    /// In a closed network, the signature of the GUID and all other fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub signature: Option<Box<Signature>>,
     /// Fields of later releases: texts by their names, at most [`MAX_MORE`] bytes. A node that does not know a name
     /// keeps its text, passes it on, and counts it as part of the version, so that nodes of different releases agree.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -176,6 +124,17 @@ pub enum Malformed {
 }
 
 impl Version {
+    /// An unsigned version that has only the fields which every version has.
+    pub fn new(stamp: Stamp, origin: NodeId, content: Content, clock: VectorClock) -> Self {
+        let more = BTreeMap::new();
+        Self { stamp, origin, content, clock, shares_second: false, archive: None, seal: None, coordinator: None, signature: None, more }
+    }
+
+    /// Its object, if it has one.
+    pub fn object(&self) -> Option<&Object> {
+        self.content.object()
+    }
+
     /// Its name.
     pub fn id(&self) -> VersionId {
         VersionId { stamp: self.stamp, origin: self.origin }
@@ -184,25 +143,12 @@ impl Version {
     /// Marks this version if one of those that it covers was written in the same second.
     pub fn compare_seconds(&mut self, covered: &[Self]) {
         let second = |version: &Self| version.stamp.wall().0 / 1000;
-        self.more.remove(SAME_SECOND);
-        if covered.iter().any(|other| second(other) == second(self)) {
-            self.more.insert(SAME_SECOND.to_owned(), String::new());
-        }
+        self.shares_second = covered.iter().any(|other| second(other) == second(self));
     }
 
     /// When the blob is to be deleted, if its writer has asked for that.
     pub fn expires(&self) -> Option<WallTime> {
-        self.more.get(EXPIRES)?.parse().ok().map(WallTime)
-    }
-
-    /// Sets that time, if there is one.
-    pub fn expire_at(&mut self, time: Option<WallTime>) {
-        self.more.extend(time.map(|time| (EXPIRES.to_owned(), time.0.to_string())));
-    }
-
-    /// Whether a date in whole seconds, as in HTTP, distinguishes this version from all that it covers.
-    pub fn has_own_second(&self) -> bool {
-        !self.more.contains_key(SAME_SECOND)
+        self.content.payload()?.blob()?.expires
     }
 
     /// Whether this version replaces `other`: its writer had seen it.
@@ -216,7 +162,7 @@ impl Version {
         }
         match self.clock.causal_cmp(&other.clock) {
             Some(std::cmp::Ordering::Greater) => true,
-            Some(std::cmp::Ordering::Equal) => (&self.content, &self.more, self.id()) > (&other.content, &other.more, other.id()),
+            Some(std::cmp::Ordering::Equal) => (&self.content, self) > (&other.content, other),
             Some(std::cmp::Ordering::Less) | None => false,
         }
     }
@@ -252,16 +198,15 @@ mod tests {
         let origin = NodeId::from_public_key(&[1; 32]);
         let at = |millis: u64| {
             let stamp = Stamp(millis << 16);
-            Version { stamp, origin, content: Content::Tombstone, clock: VectorClock::from_iter([(origin, stamp)]), more: BTreeMap::new() }
+            Version::new(stamp, origin, Content::Tombstone, VectorClock::from_iter([(origin, stamp)]))
         };
-        let (mut second, mut third) = (at(1999), at(2000));
-        assert!(second.has_own_second());
+        let mut second = at(1999);
+        assert!(!second.shares_second);
         second.compare_seconds(&[at(1000)]);
-        assert!(!second.has_own_second());
-        // A restored version brings the mark of its first write.
-        third.more = second.more.clone();
+        assert!(second.shares_second);
+        let mut third = at(2000);
         third.compare_seconds(&[second]);
-        assert!(third.has_own_second());
+        assert!(!third.shares_second);
     }
 
     #[test]

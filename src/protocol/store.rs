@@ -122,10 +122,11 @@ pub trait Store {
     /// The ids of at most `limit` committed archived versions of a key, the newest first.
     fn archived(&self, owner: OwnerId, bucket: &str, key: &str, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
         let records = self.records(first_key(KeyHash(0)), usize::MAX, usize::MAX)?;
-        let winners = records.iter().filter(|(at, _)| at.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner()?.object());
-        let mut objects: Vec<_> = winners.filter(|object| object.is_archived() && object.bucket == bucket && object.key == key).collect();
-        objects.sort_by_key(|object| object.written());
-        Ok(objects.iter().rev().take(limit).map(|object| object.version_id()).collect())
+        let winners = records.iter().filter(|(at, _)| at.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner());
+        let mut versions: Vec<_> =
+            winners.filter(|winner| winner.content.is_archived() && winner.content.place() == Some((bucket, key))).collect();
+        versions.sort_by_key(|version| version.written());
+        Ok(versions.iter().rev().take(limit).filter_map(|version| version.content.version_id()).collect())
     }
 
     /// Whether a committed key of that bucket, other than its settings, is live or has an archived version.

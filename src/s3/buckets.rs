@@ -7,15 +7,15 @@ pub(crate) mod lifecycle;
 pub(crate) mod policy;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::Versioning;
+use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::object::lock::LockSettings;
 use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Principal, Resource};
-use gossip_cdn_service::buckets::documents::Document;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use s3s::{S3Response, dto};
+use serde::Serialize;
 
 use super::errors::{ApiError, api_error};
 use super::{Answer, Call, REGION, tags, timestamp};
@@ -61,10 +61,16 @@ impl Call {
         Ok(S3Response::new(T::default()))
     }
 
-    /// Sets or removes one setting of a bucket.
-    pub(super) async fn store<T: Default, D: Document>(&self, bucket: &str, document: Option<D>) -> Answer<T> {
-        let summary = format!("{}={}", D::NAME, serde_json::to_string(&document).map_err(Error::internal)?);
-        self.configure(bucket, summary, |config| config.set_document(document.as_ref())).await
+    /// Replaces one setting of a bucket. `name` is its name in the audit log.
+    pub(super) async fn store<T: Default, V: Clone + Serialize>(
+        &self,
+        bucket: &str,
+        name: &str,
+        value: V,
+        field: fn(&mut BucketConfig) -> &mut V,
+    ) -> Answer<T> {
+        let summary = format!("{name}={}", serde_json::to_string(&value).map_err(Error::internal)?);
+        self.configure(bucket, summary, |config| field(config).clone_from(&value)).await
     }
 }
 
@@ -82,7 +88,7 @@ pub(super) async fn list_buckets(call: &Call, input: dto::ListBucketsInput) -> A
 /// Succeeds also if the bucket is there, because rclone creates it before every upload.
 pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) -> Answer<dto::CreateBucketOutput> {
     let name = &input.bucket;
-    Object::new(name, "").validate().map_err(Error::Object)?;
+    check_place(name, "").map_err(Error::Object)?;
     let (is_public, has_locks) =
         (call.wants_public(&BucketConfig::default())? == Some(true), input.object_lock_enabled_for_bucket == Some(true));
     let tags = tags::of_new_bucket(call)?;
@@ -93,13 +99,13 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
     let change = |config: &mut BucketConfig| {
         acl::apply(config, is_public);
         config.versioning = has_locks.then_some(Versioning::Enabled);
-        config.set_document(has_locks.then_some(&LockSettings::default()));
-        config.set_document(tags.as_ref());
+        config.lock = has_locks.then(LockSettings::default);
+        config.tags = tags.clone().unwrap_or_default();
     };
     if !call.service.buckets.make(&call.principal(), name, change).await? {
         let config = call.bucket(name).await?.config;
-        let has_other_tags = tags.is_some() && tags != config.document();
-        if is_public && !config.is_public("") || has_locks && config.document::<LockSettings>().is_none() || has_other_tags {
+        let has_other_tags = tags.is_some_and(|tags| tags != config.tags);
+        if is_public && !config.is_public("") || has_locks && config.lock.is_none() || has_other_tags {
             return Err(api_error!(BucketAlreadyOwnedByYou, "This bucket exists with other settings, which were not changed."));
         }
     }

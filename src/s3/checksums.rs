@@ -1,17 +1,15 @@
 //! Computes S3 checksums, and verifies that a request body has the length and checksums that the client declared.
 //!
-//! At most one checksum is stored with an object or part. It is kept in the system metadata under its header name, such
-//! as `x-amz-checksum-crc32`.
-
-use std::collections::BTreeMap;
+//! At most one checksum is stored with an object or a part.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
-use gossip_cdn_protocol::model::object::TAG;
+use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType, Digest};
 use gossip_cdn_server::pool::Permit;
 use gossip_cdn_service::Error;
+use gossip_cdn_store::Digests;
 use s3s::StdError;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Md5};
@@ -23,100 +21,73 @@ use super::errors::{ApiError, api_error};
 pub(super) const CHECKSUM: &str = "x-amz-checksum-";
 /// The header that says whether a checksum is that of all bytes, or that of the checksums of the parts.
 pub(super) const KIND: &str = "x-amz-checksum-type";
-pub(super) const FULL: &str = "FULL_OBJECT";
-pub(super) const COMPOSITE: &str = "COMPOSITE";
 /// The header with which SDKs name the algorithm of the checksum that they have computed.
 const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
 
 /// Why a body with large signed chunks was not read.
 pub(super) const NO_MEMORY: &str = "this client has used up its share of the memory for large signed chunks";
 
-/// See [`gossip_cdn_protocol::model::object::Object::system_metadata`].
-pub(super) type Metadata = BTreeMap<String, String>;
-
-/// Makes a value of `s3s` with the checksum among those facts. Its types have a field for each algorithm.
+/// Makes a value of `s3s` with an `Option<&Checksum>`. Its types have a field for each algorithm.
 macro_rules! with_checksum {
-    ($system_metadata:expr, $name:ident { $($fields:tt)* }) => {{
-        let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] =
-            $crate::checksums::Algorithm::ALL.map(|algorithm| $system_metadata.get(algorithm.header()).cloned());
+    ($checksum:expr, $name:ident { $($fields:tt)* }) => {{
+        let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] = $crate::checksums::by_algorithm($checksum);
         s3s::dto::$name { checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256, $($fields)* }
     }};
 }
 pub(crate) use with_checksum;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Algorithm {
-    Crc32,
-    Crc32c,
-    Crc64,
-    Sha1,
-    Sha256,
+/// The text of a checksum at the place of its algorithm in [`Algorithm::ALL`].
+pub(super) fn by_algorithm(checksum: Option<&Checksum>) -> [Option<String>; 5] {
+    Algorithm::ALL.map(|algorithm| checksum.filter(|checksum| checksum.algorithm == algorithm).map(Checksum::to_string))
 }
 
-impl Algorithm {
-    pub(super) const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64, Self::Sha1, Self::Sha256];
+/// The type of a multipart upload's checksum: the requested one if S3 supports it, or else the default.
+pub(super) fn multipart_kind(algorithm: Algorithm, requested: Option<&str>) -> Result<ChecksumType, ApiError> {
+    let supported: &[ChecksumType] = match algorithm {
+        Algorithm::Crc32 | Algorithm::Crc32c => &[ChecksumType::Composite, ChecksumType::FullObject],
+        Algorithm::Crc64 => &[ChecksumType::FullObject],
+        Algorithm::Sha1 | Algorithm::Sha256 => &[ChecksumType::Composite],
+    };
+    let kind = supported.iter().copied().find(|kind| requested.is_none_or(|requested| requested.eq_ignore_ascii_case(kind.name())));
+    kind.ok_or_else(|| {
+        let names: Vec<_> = supported.iter().map(|kind| kind.name()).collect();
+        api_error!(InvalidRequest, "With this algorithm, the checksum type must be {}.", names.join(" or "))
+    })
+}
 
-    pub(super) fn header(self) -> &'static str {
-        match self {
-            Self::Crc32 => "x-amz-checksum-crc32",
-            Self::Crc32c => "x-amz-checksum-crc32c",
-            Self::Crc64 => "x-amz-checksum-crc64nvme",
-            Self::Sha1 => "x-amz-checksum-sha1",
-            Self::Sha256 => "x-amz-checksum-sha256",
-        }
-    }
+/// The checksum of several parts together, from the digest and the length of each. `None` unless it is a CRC.
+pub(super) fn combine(algorithm: Algorithm, parts: &[(Digest, u64)]) -> Option<Checksum> {
+    let crc = match algorithm {
+        Algorithm::Crc32 => CrcAlgorithm::Crc32IsoHdlc,
+        Algorithm::Crc32c => CrcAlgorithm::Crc32Iscsi,
+        Algorithm::Crc64 => CrcAlgorithm::Crc64Nvme,
+        Algorithm::Sha1 | Algorithm::Sha256 => return None,
+    };
+    let number = |digest: &Digest| digest.0.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    let sum = parts.iter().fold(0, |before, (digest, length)| crc_fast::checksum_combine(crc, before, number(digest), *length));
+    Some(Checksum::new(algorithm, Digest(sum.to_be_bytes()[8 - algorithm.digest_size()..].to_vec())))
+}
 
-    /// The type of a multipart upload's checksum: the requested one if S3 supports it, or else the default.
-    pub(super) fn multipart_kind(self, requested: Option<&str>) -> Result<&'static str, ApiError> {
-        let supported: &[&'static str] = match self {
-            Self::Crc32 | Self::Crc32c => &[COMPOSITE, FULL],
-            Self::Crc64 => &[FULL],
-            Self::Sha1 | Self::Sha256 => &[COMPOSITE],
-        };
-        let kind = supported.iter().copied().find(|kind| requested.is_none_or(|requested| requested.eq_ignore_ascii_case(kind)));
-        kind.ok_or_else(|| api_error!(InvalidRequest, "With this algorithm, the checksum type must be {}.", supported.join(" or ")))
+/// The algorithm of the checksum that a request has, announces or asks for. Fails if it has several checksums,
+/// because only one would be verified.
+pub(super) fn requested_algorithm(call: &Call) -> Result<Option<Algorithm>, ApiError> {
+    let named = |header| requested(call, header).filter(|name| !name.is_empty()).map(algorithm_named).transpose();
+    let asked = named("x-amz-checksum-algorithm")?.or(named(SDK_ALGORITHM)?);
+    let announced = named("x-amz-trailer")?;
+    let is_sent = |algorithm: &Algorithm| announced == Some(*algorithm) || requested(call, algorithm.header()).is_some();
+    let mut sent = Algorithm::ALL.into_iter().filter(is_sent);
+    let first = sent.next();
+    if sent.next().is_some() {
+        return Err(api_error!(InvalidRequest, "A request may have only one x-amz-checksum- header or trailer."));
     }
+    Ok(first.or(asked))
+}
 
-    /// The checksum of several parts together in base64, from the checksum and the length of each. `None` unless it is
-    /// a CRC.
-    pub(super) fn combine(self, parts: &[(Vec<u8>, u64)]) -> Option<String> {
-        let (crc, width) = match self {
-            Self::Crc32 => (CrcAlgorithm::Crc32IsoHdlc, 4),
-            Self::Crc32c => (CrcAlgorithm::Crc32Iscsi, 4),
-            Self::Crc64 => (CrcAlgorithm::Crc64Nvme, 8),
-            Self::Sha1 | Self::Sha256 => return None,
-        };
-        let number = |sum: &[u8]| sum.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let sum = parts.iter().fold(0, |before, (sum, length)| crc_fast::checksum_combine(crc, before, number(sum), *length));
-        Some(STANDARD.encode(&sum.to_be_bytes()[8 - width..]))
-    }
-
-    /// The algorithm of the checksum among those facts.
-    pub(super) fn among(system_metadata: &Metadata) -> Option<Self> {
-        Self::ALL.into_iter().find(|algorithm| system_metadata.contains_key(algorithm.header()))
-    }
-
-    /// The algorithm of the checksum that a request has, announces or asks for. Fails if it has several checksums,
-    /// because only one would be verified.
-    pub(super) fn of(call: &Call) -> Result<Option<Self>, ApiError> {
-        let named = |header| requested(call, header).filter(|name| !name.is_empty()).map(Self::named).transpose();
-        let asked = named("x-amz-checksum-algorithm")?.or(named(SDK_ALGORITHM)?);
-        let announced = named("x-amz-trailer")?;
-        let is_sent = |algorithm: &Self| announced == Some(*algorithm) || requested(call, algorithm.header()).is_some();
-        let mut sent = Self::ALL.into_iter().filter(is_sent);
-        let first = sent.next();
-        if sent.next().is_some() {
-            return Err(api_error!(InvalidRequest, "A request may have only one x-amz-checksum- header or trailer."));
-        }
-        Ok(first.or(asked))
-    }
-
-    /// The algorithm with that name, or with that header.
-    fn named(name: &str) -> Result<Self, ApiError> {
-        let name = name.to_ascii_lowercase();
-        let known = Self::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
-        known.ok_or_else(|| api_error!(InvalidRequest, "Unsupported checksum algorithm. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."))
-    }
+/// The algorithm with that name, or with that header.
+fn algorithm_named(name: &str) -> Result<Algorithm, ApiError> {
+    let name = name.to_ascii_lowercase();
+    let known = Algorithm::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
+    known.ok_or_else(|| api_error!(InvalidRequest, "Unsupported checksum algorithm. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."))
 }
 
 /// A header about checksums, which may be in the query of a presigned URL.
@@ -130,13 +101,15 @@ pub(super) fn requested<'a>(call: &'a Call, name: &str) -> Option<&'a str> {
     if is_placeholder { call.header(name) } else { call.wish(name) }
 }
 
-/// Compares the checksum of a body, given with the name of its header, with those in the request and in its trailers.
-pub(super) fn check_checksum(call: &Call, checksum: Option<&(String, String)>) -> Result<(), ApiError> {
+/// Compares the checksum of a body with those in the request and in its trailers.
+pub(super) fn check_checksum(call: &Call, checksum: Option<&Checksum>) -> Result<(), ApiError> {
     let trailers = call.trailers.take().and_then(|trailers| trailers.take()).unwrap_or_default();
-    if let Some(other) = trailers.keys().find(|trailer| checksum.is_none_or(|(name, _)| trailer.as_str() != name)) {
+    if let Some(other) = trailers.keys().find(|trailer| checksum.is_none_or(|checksum| trailer.as_str() != checksum.algorithm.header())) {
         return Err(api_error!(InvalidRequest, "The trailer {other} is not the checksum that x-amz-trailer names; nothing was written."));
     }
-    let Some((name, sum)) = checksum else { return Ok(()) };
+    let Some(checksum) = checksum else { return Ok(()) };
+    let name = checksum.algorithm.header();
+    let sum = &checksum.to_string();
     let is_missing = trailers.is_empty() && call.header("x-amz-trailer").is_some();
     if is_missing || trailers.values().any(|sent| sent != sum) || requested(call, name).is_some_and(|sent| sent != sum) {
         return Err(bad_digest(name));
@@ -160,21 +133,23 @@ impl Checksummer {
     }
 
     pub(super) fn update(&mut self, bytes: &[u8]) {
-        self.0.iter_mut().for_each(|(_, hasher)| hasher.update(bytes));
+        if let Some((_, hasher)) = &mut self.0 {
+            hasher.update(bytes);
+        }
     }
 
-    /// The name of its header, and its value in base64.
-    pub(super) fn finish(self) -> Option<(String, String)> {
+    /// The checksum, if there is an algorithm.
+    pub(super) fn finish(self) -> Option<Checksum> {
         let (algorithm, hasher) = self.0?;
         let sums = hasher.finalize();
         let sum = sums.checksum_crc32.or(sums.checksum_crc32c).or(sums.checksum_crc64nvme).or(sums.checksum_sha1).or(sums.checksum_sha256);
-        Some((algorithm.header().to_owned(), sum?))
+        Some(Checksum::new(algorithm, sum?.parse().ok()?))
     }
 }
 
 /// An MD5 as entity tags have it.
-pub(super) fn hex(md5: Md5) -> String {
-    format!("{:032x}", u128::from_be_bytes(md5.finalize()))
+pub(super) fn hex(md5: [u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(md5))
 }
 
 pub(super) fn bad_digest(name: &str) -> ApiError {
@@ -211,7 +186,7 @@ impl<'a> Intake<'a> {
     pub(super) async fn new(call: &'a Call, announced: Option<u64>, algorithm: Option<Algorithm>) -> Result<Self, ApiError> {
         let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
         blobs.check_size(least)?;
-        let checksummer = Checksummer::new(Algorithm::of(call)?.or(algorithm));
+        let checksummer = Checksummer::new(requested_algorithm(call)?.or(algorithm));
         Ok(Self { call, announced, size: 0, md5: Md5::new(), checksummer, _permit: blobs.admit(call.client(), least).await? })
     }
 
@@ -230,19 +205,19 @@ impl<'a> Intake<'a> {
         Ok(chunk)
     }
 
-    /// Checks length and checksums. Returns the entity tag and the checksum.
-    pub(super) fn finish(self) -> Result<Metadata, ApiError> {
+    /// Checks length and checksums. Returns the MD5 and the checksum.
+    pub(super) fn finish(self) -> Result<Digests, ApiError> {
         let Self { call, size, .. } = self;
         if let Some(announced) = self.announced.filter(|announced| *announced != size) {
             return Err(api_error!(IncompleteBody, "The body has {size} bytes, not the declared {announced}; nothing was written."));
         }
-        let (tag, checksum) = (hex(self.md5), self.checksummer.finish());
+        let digests = Digests { md5: self.md5.finalize(), checksum: self.checksummer.finish() };
         // The digests of a copy's request are those of its empty body.
         if call.header("x-amz-copy-source").is_none_or(str::is_empty) {
-            check_content_md5(call, &tag)?;
+            check_content_md5(call, &hex(digests.md5))?;
         }
-        check_checksum(call, checksum.as_ref())?;
-        Ok(checksum.into_iter().chain([(TAG.to_owned(), tag)]).collect())
+        check_checksum(call, digests.checksum.as_ref())?;
+        Ok(digests)
     }
 }
 
@@ -270,10 +245,10 @@ mod tests {
             let sum = |bytes: &[u8]| {
                 let mut checksummer = Checksummer::new(Some(algorithm));
                 checksummer.update(bytes);
-                checksummer.finish().unwrap().1
+                checksummer.finish().unwrap()
             };
-            let sums = parts.map(|part| (STANDARD.decode(sum(part)).unwrap(), part.len() as u64));
-            assert_eq!(algorithm.combine(&sums), Some(sum(&parts.concat())), "{algorithm:?}");
+            let sums = parts.map(|part| (sum(part).digest, part.len() as u64));
+            assert_eq!(combine(algorithm, &sums), Some(sum(&parts.concat())), "{algorithm:?}");
         }
     }
 }

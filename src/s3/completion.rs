@@ -1,25 +1,24 @@
 //! Implements CompleteMultipartUpload: validates the list of parts, computes the checksums, and makes the payload.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::model::object::{Object, TAG};
+use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType, Digest};
+use gossip_cdn_protocol::model::object::parts::{MAX_PARTS, Parts};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Blobs};
-use gossip_cdn_service::multipart::{Completed, MAX_PARTS, UploadId, upload_error};
+use gossip_cdn_service::multipart::{Completed, UploadId, upload_error};
 use gossip_cdn_store::{MIN_PART, Multipart, Plan, StoredPart};
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::{S3Response, dto};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
 
-use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Checksummer, FULL, KIND, Metadata, hex, requested, with_checksum};
+use super::checksums::{Checksummer, KIND, by_algorithm, combine, hex, requested, requested_algorithm, with_checksum};
 use super::conditions::{condition, unwritten, write_options};
 use super::errors::{ApiError, api_error};
-use super::write::noted_tag;
-use super::{Answer, Call, layout};
+use super::read::tag_of;
+use super::{Answer, Call};
 
 pub(super) async fn complete_multipart_upload(
     call: &Call,
@@ -27,20 +26,22 @@ pub(super) async fn complete_multipart_upload(
 ) -> Answer<dto::CompleteMultipartUploadOutput> {
     let (uploads, upload) = (&call.service.multipart, UploadId::read(&input.upload_id)?.upload);
     let lock = uploads.lock(upload).await;
-    let Completed { system_metadata, copies, written } = match uploads.completed(upload, &input.bucket, &input.key).await? {
+    let Completed { payload, copies, written } = match uploads.completed(upload, &input.bucket, &input.key).await? {
         Some(completed) => completed,
         None => complete(call, &input, lock).await?,
     };
     call.copies.set(Some(copies));
-    let (object, size) =
-        call.service.buckets.object(&input.bucket, &input.key)?.map(|(_, payload)| (payload.object, payload.size)).unwrap_or_default();
-    call.tell_written(&object.unwrap_or_else(|| Object::new(&input.bucket, &input.key).into()), size, written)?;
-    let (e_tag, checksum_type) = (noted_tag(&system_metadata), system_metadata.get(KIND).cloned().map(Into::into));
+    if let Some(object) = payload.object() {
+        call.tell_written(object, payload.size, written)?;
+    }
+    let e_tag = Some(tag_of(&payload));
+    let checksum = payload.object().and_then(|object| object.checksum.as_ref());
+    let checksum_type = checksum.map(|checksum| dto::ChecksumType::from_static(checksum.kind().name()));
     let seen = call.request.connection_info();
     let location = Some(format!("{}://{}{}", seen.scheme(), seen.host(), call.request.uri().path()));
     let (bucket, key) = (Some(input.bucket), Some(input.key));
     Ok(S3Response::new(with_checksum!(
-        system_metadata,
+        checksum,
         CompleteMultipartUploadOutput { bucket, key, location, e_tag, checksum_type, ..Default::default() }
     )))
 }
@@ -56,29 +57,28 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
     if input.mpu_object_size.is_some_and(|announced| announced.try_into() != Ok(size)) {
         return Err(api_error!(InvalidRequest, "The parts total {size} bytes, which does not match x-amz-mp-object-size."));
     }
-    expect_checksum(call, &mut plan.object.system_metadata)?;
+    let sent = expect_checksum(call, &mut plan)?;
     let options = write_options(call, condition(call)?);
-    let joining = join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal());
+    let joining = join(call.service.blobs.clone(), upload.clone(), plan, parts, sent, call.principal());
     call.service.multipart.complete(call.client(), (upload, lock), size, options, joining).await.map_err(|error| unwritten(call, error))
 }
 
-/// Notes in the metadata of the planned object which checksum the request expects. Fails if the request names an
+/// Returns the checksum that the request expects, and notes its algorithm in the plan. Fails if the request names an
 /// algorithm or a type of checksum that the object will not have.
-fn expect_checksum(call: &Call, planned: &mut Metadata) -> Result<(), ApiError> {
-    let algorithm = Algorithm::of(call)?;
+fn expect_checksum(call: &Call, plan: &mut Plan) -> Result<Option<String>, ApiError> {
+    let algorithm = requested_algorithm(call)?;
     let wanted_kind = call.wish(KIND).filter(|kind| !kind.is_empty());
-    if let Some(algorithm) = algorithm
-        && let Some(sum) = requested(call, algorithm.header())
-    {
-        let is_composite = sum.contains('-') || wanted_kind == Some(COMPOSITE);
-        let kind = planned.remove(KIND).unwrap_or_else(|| if is_composite { COMPOSITE } else { FULL }.to_owned());
-        planned.retain(|name, _| !name.starts_with(CHECKSUM));
-        planned.extend([(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)]);
+    let sent = algorithm.and_then(|algorithm| requested(call, algorithm.header()));
+    if let Some((algorithm, sum)) = algorithm.zip(sent) {
+        let is_composite = sum.contains('-') || wanted_kind == Some(ChecksumType::Composite.name());
+        let implied = if is_composite { ChecksumType::Composite } else { ChecksumType::FullObject };
+        plan.checksum = Some((algorithm, plan.checksum.map_or(implied, |(_, kind)| kind)));
     }
-    let has_algorithm = algorithm.is_none() || algorithm == Algorithm::among(planned);
-    let has_kind = wanted_kind.is_none_or(|wanted| planned.get(KIND).is_some_and(|kind| kind.eq_ignore_ascii_case(wanted)));
+    let (planned_algorithm, planned_kind) = plan.checksum.unzip();
+    let has_algorithm = algorithm.is_none() || algorithm == planned_algorithm;
+    let has_kind = wanted_kind.is_none_or(|wanted| planned_kind.is_some_and(|kind| kind.name().eq_ignore_ascii_case(wanted)));
     if has_algorithm && has_kind {
-        Ok(())
+        Ok(sent.map(str::to_owned))
     } else {
         Err(api_error!(InvalidRequest, "The upload was created with another algorithm or type of checksum."))
     }
@@ -94,7 +94,7 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
     let parts = named.map(|named| {
         let (number, tag) = (named.part_number.unwrap_or_default(), named.e_tag.as_ref().map(dto::ETag::value));
         let part = stored.binary_search_by_key(&number, |part| part.number.into()).ok().map(|at| stored[at].clone());
-        let part = part.filter(|part| part.system_metadata.get(TAG).map(String::as_str) == tag && has_checksums(part, named));
+        let part = part.filter(|part| tag == Some(&hex(part.digests.md5)) && has_checksums(part, named));
         part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or its ETag or checksum does not match."))
     });
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
@@ -108,34 +108,44 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
 /// Whether a part was uploaded with every checksum that the client lists for it.
 fn has_checksums(part: &StoredPart, named: &dto::CompletedPart) -> bool {
     let listed = [&named.checksum_crc32, &named.checksum_crc32c, &named.checksum_crc64nvme, &named.checksum_sha1, &named.checksum_sha256];
-    let mut listed = Algorithm::ALL.into_iter().zip(listed).filter(|(_, sum)| sum.as_ref().is_some_and(|sum| !sum.is_empty()));
-    listed.all(|(algorithm, sum)| part.system_metadata.get(algorithm.header()) == sum.as_ref())
+    let mut pairs = listed.into_iter().zip(by_algorithm(part.digests.checksum.as_ref()));
+    pairs.all(|(listed, stored)| listed.as_ref().is_none_or(String::is_empty) || *listed == stored)
 }
 
-/// Makes one payload of the parts. The checksum in the plan is the expected one, or empty.
-async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart>, author: Principal) -> Result<Arrived, Error> {
-    let Plan { mut object, media_type, .. } = plan;
-    if let Some(algorithm) = Algorithm::among(&object.system_metadata) {
-        let is_composite = object.system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE);
-        let sum = if is_composite { sum_of_sums(algorithm, &parts)? } else { sum_of_bytes(algorithm, &upload, &parts).await? };
-        let (name, sum) = sum.ok_or_else(|| Error::internal("a checksum has no value"))?;
-        let expected = object.system_metadata.insert(name.clone(), sum.clone()).unwrap_or_default();
+/// Makes one payload of the parts. `sent` is the checksum that the client expects.
+async fn join(
+    blobs: Blobs,
+    upload: Multipart,
+    plan: Plan,
+    parts: Vec<StoredPart>,
+    sent: Option<String>,
+    author: Principal,
+) -> Result<Arrived, Error> {
+    let Plan { mut object, media_type, checksum, .. } = plan;
+    if let Some((algorithm, kind)) = checksum {
+        let sum = match kind {
+            ChecksumType::Composite => sum_of_sums(algorithm, &parts)?,
+            ChecksumType::FullObject => sum_of_bytes(algorithm, &upload, &parts).await?,
+        };
+        let sum = sum.ok_or_else(|| Error::internal("a checksum has no value"))?;
         // Some clients leave out the number of parts.
-        if !expected.is_empty() && expected.split('-').next() != sum.split('-').next() {
-            return Err(Error::Digest(name));
+        if sent.is_some_and(|sent| !sent.is_empty() && sent.split('-').next() != Some(&sum.digest.to_string())) {
+            return Err(Error::Digest(algorithm.header().to_owned()));
         }
+        object.checksum = Some(sum);
     }
+    let mut md5 = Md5::new();
+    for part in &parts {
+        md5.update(&part.digests.md5);
+    }
+    object.etag = Some(format!("{}-{}", hex(md5.finalize()), parts.len()));
+    let algorithm = checksum.map(|(algorithm, _)| algorithm);
+    object.parts = Parts::new(algorithm, parts.iter().map(|part| (part.size, part.digests.checksum.as_ref())));
+    object.validate().map_err(Error::Object)?;
     let stored = match upload.assemble(parts.clone()).await.map_err(upload_error)? {
         Some(stored) => stored,
         None => blobs.receive(bytes_of(&upload, &parts)).await?,
     };
-    let mut md5 = Md5::new();
-    parts
-        .iter()
-        .filter_map(|part| u128::from_str_radix(part.system_metadata.get(TAG)?, 16).ok())
-        .for_each(|tag| md5.update(&tag.to_be_bytes()));
-    object.system_metadata.insert(TAG.to_owned(), format!("{}-{}", hex(md5), parts.len()));
-    layout::note(&mut object.system_metadata, &parts);
     Ok(Arrived::of_object(stored, media_type, object, author))
 }
 
@@ -143,11 +153,11 @@ fn bytes_of<'a>(upload: &'a Multipart, parts: &'a [StoredPart]) -> impl Stream<I
     stream::iter(0..parts.len()).flat_map(|at| upload.read_part(&parts[at])).map_err(upload_error).boxed()
 }
 
-/// The checksum of all bytes, with the name of its header. It reads the parts only if theirs do not determine it.
-async fn sum_of_bytes(algorithm: Algorithm, upload: &Multipart, parts: &[StoredPart]) -> Result<Option<(String, String)>, Error> {
-    let sums: Option<Vec<_>> = parts.iter().map(|part| Some((sum_of(algorithm, part)?, part.size))).collect();
-    if let Some(sum) = spawn_blocking(move || algorithm.combine(&sums?)).await.map_err(Error::internal)? {
-        return Ok(Some((algorithm.header().to_owned(), sum)));
+/// The checksum of all bytes. It reads the parts only if theirs do not determine it.
+async fn sum_of_bytes(algorithm: Algorithm, upload: &Multipart, parts: &[StoredPart]) -> Result<Option<Checksum>, Error> {
+    let sums: Option<Vec<_>> = parts.iter().map(|part| Some((digest_of(algorithm, part)?.clone(), part.size))).collect();
+    if let Some(sum) = spawn_blocking(move || combine(algorithm, &sums?)).await.map_err(Error::internal)? {
+        return Ok(Some(sum));
     }
     let (mut checksummer, mut bytes) = (Checksummer::new(Some(algorithm)), bytes_of(upload, parts));
     while let Some(chunk) = bytes.try_next().await? {
@@ -157,16 +167,16 @@ async fn sum_of_bytes(algorithm: Algorithm, upload: &Multipart, parts: &[StoredP
 }
 
 /// The checksum of a part, if it was uploaded with that algorithm.
-fn sum_of(algorithm: Algorithm, part: &StoredPart) -> Option<Vec<u8>> {
-    STANDARD.decode(part.system_metadata.get(algorithm.header())?).ok()
+fn digest_of(algorithm: Algorithm, part: &StoredPart) -> Option<&Digest> {
+    part.digests.checksum.as_ref().filter(|checksum| checksum.algorithm == algorithm).map(|checksum| &checksum.digest)
 }
 
-/// The composite checksum, with the name of its header.
-fn sum_of_sums(algorithm: Algorithm, parts: &[StoredPart]) -> Result<Option<(String, String)>, Error> {
+/// The composite checksum.
+fn sum_of_sums(algorithm: Algorithm, parts: &[StoredPart]) -> Result<Option<Checksum>, Error> {
     let mut checksummer = Checksummer::new(Some(algorithm));
     for part in parts {
         let other = || Error::Part(format!("Part {} uses a different checksum algorithm than the multipart upload.", part.number));
-        checksummer.update(&sum_of(algorithm, part).ok_or_else(other)?);
+        checksummer.update(&digest_of(algorithm, part).ok_or_else(other)?.0);
     }
-    Ok(checksummer.finish().map(|(name, sum)| (name, format!("{sum}-{}", parts.len()))))
+    Ok(checksummer.finish().map(|sum| Checksum { part_count: parts.len().try_into().ok(), ..sum }))
 }

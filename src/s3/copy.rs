@@ -11,21 +11,20 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::Payload;
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
-use gossip_cdn_protocol::model::object::{Object, TAG};
+use gossip_cdn_protocol::model::object::checksum::{Checksum, ChecksumType};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
-use gossip_cdn_service::buckets::documents::{Document as _, Tags};
 use gossip_cdn_service::read::Found;
 use s3s::{S3Response, dto};
 
 use super::buckets::encryption;
-use super::checksums::{Algorithm, CHECKSUM, COMPOSITE, Intake, KIND, Metadata, with_checksum};
+use super::checksums::{Intake, requested_algorithm, with_checksum};
 use super::conditions::{is_modified, source_preconditions};
 use super::errors::{ApiError, api_error};
-use super::layout::PARTS;
-use super::read::{find, metadata_of, tag_of};
-use super::write::{described, noted_tag, publish, put};
+use super::read::{checksum_of, find, tag_of};
+use super::write::{described, md5_tag, publish, put};
 use super::{Answer, Call, forward, timestamp};
 
 /// A copy of more bytes is made at a node that has them. A guess: fetching fewer takes no longer than finding that node.
@@ -38,17 +37,16 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
     let keeps_tags = call.wish("x-amz-tagging-directive") != Some("REPLACE");
     let describe = |source: &Payload| {
         let (mut object, mut media_type) = requested.clone();
-        if let Some(original) = source.object.as_deref().filter(|_| keeps_headers) {
+        if let Some(original) = source.object().filter(|_| keeps_headers) {
             (object.headers, media_type) = (original.headers.clone(), source.media_type.clone());
         }
         if keeps_tags {
-            object.system_metadata.remove(Tags::NAME);
-            object.system_metadata.extend(metadata_of(source).get(Tags::NAME).map(|tags| (Tags::NAME.to_owned(), tags.clone())));
+            object.tags = source.object().map(|original| original.tags.clone()).unwrap_or_default();
         }
         (object, media_type)
     };
     let found = find_source(call, &copy_source).await?;
-    let source_id = found.payload.object.as_ref().map(|object| object.version_id()).filter(|id| *id != ObjectVersionId::Null);
+    let source_id = found.payload.object().map(|object| object.version_id()).filter(|id| *id != ObjectVersionId::Null);
     source_id.inspect(|id| call.tell("x-amz-copy-source-version-id", id));
     let names_version = matches!(copy_source, dto::CopySource::Bucket { version_id: Some(_), .. });
     let changes =
@@ -56,43 +54,45 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
     if !changes && found.blob == call.service.buckets.id(&bucket, &key) {
         return Err(api_error!(InvalidRequest, "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."));
     }
-    let system_metadata = if let Some(system_metadata) = refer_to(call, &found, describe(&found.payload)).await? {
-        system_metadata
+    let (e_tag, checksum) = if refer_to(call, &found, describe(&found.payload)).await? {
+        (Some(tag_of(&found.payload)), checksum_of(&found.payload).cloned())
     } else {
         let (source, size, bytes) = open_source(call, found, |source| Ok(0..source.size)).await?;
-        put(call, describe(&source), Intake::new(call, Some(size), Algorithm::among(metadata_of(&source))).await?, bytes).await?
+        let intake = Intake::new(call, Some(size), checksum_of(&source).map(|checksum| checksum.algorithm)).await?;
+        let digests = put(call, describe(&source), intake, bytes).await?;
+        (md5_tag(&digests), digests.checksum)
     };
-    let result = with_checksum!(
-        system_metadata,
-        CopyObjectResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()), checksum_type: None }
-    );
+    let result = with_checksum!(checksum.as_ref(), CopyObjectResult { e_tag, last_modified: timestamp(call.now()), checksum_type: None });
     Ok(S3Response::new(dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
 }
 
-/// Makes the copy without reading the source, and returns its entity tag and checksum. `None` if it must be read.
-async fn refer_to(call: &Call, source: &Found, (mut object, media_type): (Object, String)) -> Result<Option<Metadata>, ApiError> {
-    let (blobs, mut system_metadata) = (&call.service.blobs, metadata_of(&source.payload).clone());
-    // The rest belongs to the source: its version, its locks, its ACL, and the upload that has made it.
-    system_metadata.retain(|name, _| name == TAG || name == PARTS || name.starts_with(CHECKSUM));
+/// Makes the copy without reading the source. Returns false if the source must be read.
+async fn refer_to(call: &Call, source: &Found, (mut object, media_type): (Object, String)) -> Result<bool, ApiError> {
+    let blobs = &call.service.blobs;
+    // The other fields belong to the source: its version, its locks, its ACL, and the upload that has made it.
+    if let Some(original) = source.payload.object() {
+        object.etag.clone_from(&original.etag);
+        object.checksum.clone_from(&original.checksum);
+        object.parts.clone_from(&original.parts);
+    }
     source.release();
     // A copy that will be refused must not make this node fetch its source.
     blobs.check_size(source.payload.size)?;
     blobs.quotas.meter(&call.principal(), Some(source.payload.size), || Some(blobs.quotas.demand_of(&object))).await?;
-    let is_composite = system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE);
-    if Algorithm::of(call)?.is_some_and(|wanted| is_composite || Algorithm::among(&system_metadata) != Some(wanted)) {
-        return Ok(None);
+    let is_reusable = |checksum: &&Checksum| checksum.kind() == ChecksumType::FullObject;
+    let algorithm = object.checksum.as_ref().filter(is_reusable).map(|checksum| checksum.algorithm);
+    if requested_algorithm(call)?.is_some_and(|wanted| algorithm != Some(wanted)) {
+        return Ok(false);
     }
     let _permit = blobs.admit(call.client(), 0).await?;
     let Some(stored) = blobs.reuse(&source.payload).await? else {
         if source.payload.size > FETCHED_MAX {
             forward::to_holder(call, source.blob).await?;
         }
-        return Ok(None);
+        return Ok(false);
     };
-    object.system_metadata.extend(system_metadata.clone());
     publish(call, (object, media_type), stored).await?;
-    system_metadata.insert(TAG.to_owned(), tag_of(&source.payload).value().to_owned());
-    Ok(Some(system_metadata))
+    Ok(true)
 }
 
 /// Finds the source of a copy, if it meets the conditions of the request.

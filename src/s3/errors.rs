@@ -81,6 +81,7 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::Invalid | K::Conflict | K::UnsupportedCoding => (Code::InvalidRequest, StatusCode::BAD_REQUEST),
             K::InvalidObject(ObjectError::Bucket) => (Code::InvalidBucketName, StatusCode::BAD_REQUEST),
             K::InvalidObject(ObjectError::HeadersTooLarge) => (Code::MetadataTooLarge, StatusCode::BAD_REQUEST),
+            K::InvalidObject(ObjectError::PartsTooLarge) => (Code::InvalidRequest, StatusCode::BAD_REQUEST),
             K::InvalidObject(_) => (Code::InvalidArgument, StatusCode::BAD_REQUEST),
             K::InvalidPart => (Code::InvalidPart, StatusCode::BAD_REQUEST),
             K::Digest => (Code::BadDigest, StatusCode::BAD_REQUEST),

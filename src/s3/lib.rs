@@ -34,7 +34,6 @@ mod copy;
 mod errors;
 mod forward;
 mod frames;
-mod layout;
 mod list;
 mod login;
 mod multipart;

@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::Payload;
-use gossip_cdn_service::multipart::{MAX_PARTS, upload_error};
+use gossip_cdn_protocol::model::object::parts::MAX_PARTS;
+use gossip_cdn_service::multipart::upload_error;
 use gossip_cdn_service::quota::Demand;
-use gossip_cdn_store::{Multipart, StoredPart};
+use gossip_cdn_store::{Digests, Multipart, StoredPart};
 use s3s::{S3Response, dto};
 
-use super::checksums::{Algorithm, Intake, KIND, Metadata, with_checksum};
+use super::checksums::{Intake, KIND, multipart_kind, requested_algorithm, with_checksum};
 use super::errors::{ApiError, api_error};
-use super::write::{chunks, described, noted_tag};
+use super::write::{chunks, described, md5_tag};
 use super::{Answer, Call, copy, list, timestamp};
 
 pub(super) async fn create_multipart_upload(
@@ -18,14 +19,15 @@ pub(super) async fn create_multipart_upload(
     input: dto::CreateMultipartUploadInput,
 ) -> Answer<dto::CreateMultipartUploadOutput> {
     let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = input;
-    let (mut object, media_type) = described(call, &bucket, &key).await?;
-    if let Some(algorithm) = Algorithm::of(call)? {
-        object.system_metadata.insert(KIND.to_owned(), algorithm.multipart_kind(call.wish(KIND))?.to_owned());
-        object.system_metadata.insert(algorithm.header().to_owned(), String::new());
-    } else if call.wish(KIND).is_some_and(|kind| !kind.is_empty()) {
-        return Err(api_error!(InvalidRequest, "The header {KIND} needs x-amz-checksum-algorithm."));
-    }
-    let id = call.service.multipart.begin(&call.principal(), call.client(), object, media_type, call.now()).await?;
+    let (object, media_type) = described(call, &bucket, &key).await?;
+    let checksum = match requested_algorithm(call)? {
+        Some(algorithm) => Some((algorithm, multipart_kind(algorithm, call.wish(KIND))?)),
+        None if call.wish(KIND).is_some_and(|kind| !kind.is_empty()) => {
+            return Err(api_error!(InvalidRequest, "The header {KIND} needs x-amz-checksum-algorithm."));
+        }
+        None => None,
+    };
+    let id = call.service.multipart.begin(&call.principal(), call.client(), object, media_type, checksum, call.now()).await?;
     let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(id.to_string()));
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
         bucket,
@@ -37,13 +39,13 @@ pub(super) async fn create_multipart_upload(
     }))
 }
 
-/// Receives a part and makes it durable. Returns its facts.
+/// Receives a part and makes it durable. Returns its digests.
 async fn put_part(
     call: &Call,
     (bucket, upload, number): (&str, Multipart, i32),
     mut intake: Intake<'_>,
     mut chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
-) -> Result<Metadata, ApiError> {
+) -> Result<Digests, ApiError> {
     let number = number.try_into().ok().filter(|number| (1..=MAX_PARTS).contains(number));
     let number = number.ok_or_else(|| api_error!(InvalidArgument, "Part numbers must be between 1 and {MAX_PARTS}."))?;
     let (service, author) = (&call.service, call.principal());
@@ -52,17 +54,17 @@ async fn put_part(
     while let Some(chunk) = chunks.next().await {
         part = part.write(&meter.take(intake.take(chunk)?)?).await.map_err(upload_error)?;
     }
-    let system_metadata = intake.finish()?;
-    service.multipart.add_part(&author, (bucket, upload.id), part, call.now(), system_metadata.clone()).await?;
-    Ok(system_metadata)
+    let digests = intake.finish()?;
+    service.multipart.add_part(&author, (bucket, upload.id), part, call.now(), digests.clone()).await?;
+    Ok(digests)
 }
 
 pub(super) async fn upload_part(call: &Call, input: dto::UploadPartInput) -> Answer<dto::UploadPartOutput> {
     let dto::UploadPartInput { bucket, key, upload_id, part_number, body, .. } = input;
     let (upload, plan) = call.service.multipart.find(&call.principal(), &upload_id, &bucket, &key).await?;
-    let intake = Intake::of_body(call, Algorithm::among(&plan.object.system_metadata)).await?;
-    let system_metadata = put_part(call, (&bucket, upload, part_number), intake, chunks(body)).await?;
-    Ok(S3Response::new(with_checksum!(system_metadata, UploadPartOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
+    let intake = Intake::of_body(call, plan.checksum.map(|(algorithm, _)| algorithm)).await?;
+    let digests = put_part(call, (&bucket, upload, part_number), intake, chunks(body)).await?;
+    Ok(S3Response::new(with_checksum!(digests.checksum.as_ref(), UploadPartOutput { e_tag: md5_tag(&digests), ..Default::default() })))
 }
 
 pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInput) -> Answer<dto::UploadPartCopyOutput> {
@@ -77,10 +79,10 @@ pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInpu
         Some(_) => Err(api_error!(InvalidArgument, "The copy source range must have the form bytes=first-last.")),
     };
     let (_, length, bytes) = copy::open_source(call, copy::find_source(call, &copy_source).await?, range_of).await?;
-    let intake = Intake::new(call, Some(length), Algorithm::among(&plan.object.system_metadata)).await?;
-    let system_metadata = put_part(call, (&bucket, upload, part_number), intake, bytes).await?;
+    let intake = Intake::new(call, Some(length), plan.checksum.map(|(algorithm, _)| algorithm)).await?;
+    let digests = put_part(call, (&bucket, upload, part_number), intake, bytes).await?;
     let result =
-        with_checksum!(system_metadata, CopyPartResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()) });
+        with_checksum!(digests.checksum.as_ref(), CopyPartResult { e_tag: md5_tag(&digests), last_modified: timestamp(call.now()) });
     Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }))
 }
 
@@ -92,8 +94,8 @@ pub(super) async fn list_parts(call: &Call, input: dto::ListPartsInput) -> Answe
     let listed = |part: &StoredPart| {
         let (part_number, size) = (Some(part.number.into()), part.size.try_into().ok());
         with_checksum!(
-            part.system_metadata,
-            Part { e_tag: noted_tag(&part.system_metadata), last_modified: timestamp(part.written), part_number, size }
+            part.digests.checksum.as_ref(),
+            Part { e_tag: md5_tag(&part.digests), last_modified: timestamp(part.written), part_number, size }
         )
     };
     let parts: Vec<_> = found.iter().take(limit).map(listed).collect();

@@ -3,8 +3,10 @@
 use std::ops::Range;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::HEADERS;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::checksum::Checksum;
+use gossip_cdn_protocol::model::object::parts::Part;
+use gossip_cdn_protocol::model::object::{HEADERS, Object};
 use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
@@ -16,11 +18,11 @@ use send_wrapper::SendWrapper;
 
 use super::access::refusal;
 use super::caching::{self, CACHE_HEADERS};
-use super::checksums::{CHECKSUM, KIND, Metadata, with_checksum};
+use super::checksums::{KIND, with_checksum};
 use super::conditions::{is_modified, preconditions};
 use super::errors::{ApiError, api_error};
 use super::versions::version_id;
-use super::{Answer, Call, layout, list, seconds, timestamp};
+use super::{Answer, Call, list, seconds, timestamp};
 
 /// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose hyphen tells clients
 /// that it is no MD5.
@@ -32,8 +34,8 @@ pub(super) fn tag_of(payload: &Payload) -> dto::ETag {
     dto::ETag::Strong(payload.entity_tag())
 }
 
-pub(super) fn metadata_of(payload: &Payload) -> &Metadata {
-    payload.object.as_ref().map_or(const { &Metadata::new() }, |object| &object.system_metadata)
+pub(super) fn checksum_of(payload: &Payload) -> Option<&Checksum> {
+    payload.object()?.checksum.as_ref()
 }
 
 /// The version of a key with that id, or else the current one, if the client may read it.
@@ -42,7 +44,12 @@ pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&
     call.service.authorize_version(&call.principal(), &found).map(|()| found).map_err(refusal)
 }
 
-/// The same without the check, for [`select`], which makes it.
+/// The same for a request that reads only the fields of the object.
+pub(super) async fn find_object(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Object, ApiError> {
+    find(call, bucket, key, version).await?.payload.object().cloned().ok_or_else(ApiError::no_key)
+}
+
+/// Like [`find`] without the check, for [`select`], which makes it.
 async fn look_up(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
     match version_id(key, version)? {
         Some(id) => find_version(call, bucket, key, id).await,
@@ -72,18 +79,18 @@ async fn find_version(call: &Call, bucket: &str, key: &str, id: ObjectVersionId)
         return find_current(call, bucket, key).await;
     }
     service.authorize_private(&call.principal(), Right::Read, Resource::Object(service.buckets.owner, bucket, key)).map_err(refusal)?;
-    let found = service.find_version(bucket, key, id)?;
-    if found.payload.object.as_ref().is_some_and(|object| object.is_marker()) {
+    let Some(found) = service.find_version(bucket, key, id)? else {
         call.tell("x-amz-delete-marker", true);
         call.tell("x-amz-version-id", id);
         return Err(api_error!(MethodNotAllowed, "This version is a delete marker, which can only be deleted."));
-    }
+    };
     Ok(found)
 }
 
 /// Checks the access and the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
 fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), ApiError> {
-    let (Payload { size, media_type, object, .. }, system_metadata) = (&found.payload, metadata_of(&found.payload));
+    let Payload { size, media_type, .. } = &found.payload;
+    let object = found.payload.object();
     let tag = format!("\"{}\"", tag_of(&found.payload).value());
     let mut headers = HeaderMap::with_capacity(8);
     add(&mut headers, "etag", &tag);
@@ -97,7 +104,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     }
     let preconditions = preconditions(call);
     let is_modified = is_modified(call, &preconditions, found)?;
-    let kept = object.iter().flat_map(|object| served_headers(object));
+    let kept = object.into_iter().flat_map(served_headers);
     let overrides = call.parameters.iter().filter_map(|(name, value)| Some((name.strip_prefix("response-")?, value.as_str())));
     let overrides = overrides.filter(|(name, _)| *name == "content-type" || HEADERS.contains(name));
     let all = kept.chain([("content-type", media_type.as_str())]).chain(overrides);
@@ -110,17 +117,15 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
         error.set_headers(headers);
         return Err(ApiError(error));
     }
-    let (range, checksum) = match (range.filter(|_| preconditions.allows_range(&found.payload, &found.record, call.now())), part) {
-        (None, None) => (None, None),
-        (Some(range), None) => (Some(range.check(*size).map_err(|_| outside(call, *size))?), None),
-        (None, Some(number)) => part_of(found, number, &mut headers)?.unzip(),
+    let range = match (range.filter(|_| preconditions.allows_range(&found.payload, &found.record, call.now())), part) {
+        (None, None) => None,
+        (Some(range), None) => Some(range.check(*size).map_err(|_| outside(call, *size))?),
+        (None, Some(number)) => part_of(found, number, &mut headers)?,
         (Some(_), Some(_)) => return Err(api_error!(InvalidRequest, "A request cannot specify both a range and a part number.")),
     };
-    let is_wanted = range.is_none() && call.wish("x-amz-checksum-mode").is_some();
-    for (name, value) in
-        checksum.as_ref().or(is_wanted.then_some(system_metadata)).into_iter().flatten().filter(|(name, _)| name.starts_with(CHECKSUM))
-    {
-        add(&mut headers, name, value);
+    if let Some(checksum) = checksum_of(&found.payload).filter(|_| range.is_none() && call.wish("x-amz-checksum-mode").is_some()) {
+        add(&mut headers, checksum.algorithm.header(), &checksum.to_string());
+        add(&mut headers, KIND, checksum.kind().name());
     }
     if let Some(range) = range.as_ref().filter(|range| !range.is_empty()) {
         add(&mut headers, "content-range", &format!("bytes {}-{}/{size}", range.start, range.end - 1));
@@ -136,15 +141,22 @@ fn outside(call: &Call, size: u64) -> Error {
     Error::Range(size)
 }
 
-/// The bytes and the checksum of a part; `None` if it is the whole object.
-fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Metadata)>, ApiError> {
-    let (system_metadata, missing) = (metadata_of(&found.payload), || api_error!(InvalidPart, "The object has no part {number}."));
-    let Some(parts) = layout::parts(system_metadata, found.payload.size) else {
-        return if number == 1 { Ok(None) } else { Err(missing()) };
-    };
+/// Adds the headers about a part, and returns its bytes; `None` if it is the whole object.
+fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<Range<u64>>, ApiError> {
+    let parts = found.payload.object().map(Object::part_list).unwrap_or_default();
+    if parts.is_empty() && number == 1 {
+        return Ok(None);
+    }
+    let part = usize::try_from(number).ok().and_then(|number| parts.get(number.checked_sub(1)?));
+    let part = part.ok_or_else(|| api_error!(InvalidPart, "The object has no part {number}."))?;
     add(headers, "x-amz-mp-parts-count", &parts.len().to_string());
-    system_metadata.get(KIND).inspect(|kind| add(headers, KIND, kind));
-    (1..).zip(parts).find(|(found, _)| *found == number).map(|(_, part)| Some(part)).ok_or_else(missing)
+    if let Some(checksum) = checksum_of(&found.payload) {
+        add(headers, KIND, checksum.kind().name());
+    }
+    if let Some(checksum) = &part.checksum {
+        add(headers, checksum.algorithm.header(), &checksum.to_string());
+    }
+    Ok(Some(part.range.clone()))
 }
 
 /// Adds a header, unless a peer's record has one that HTTP cannot carry.
@@ -178,11 +190,11 @@ pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttr
     let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = input;
     let found = find(call, &bucket, &key, version_id.as_deref()).await?;
     let (written, Found { payload, .. }) = (found.written(), found);
-    let (system_metadata, limit) = (metadata_of(&payload), list::limit(max_parts)?);
-    let object_parts = layout::parts(system_metadata, payload.size).map(|parts| {
+    let limit = list::limit(max_parts)?;
+    let object_parts = payload.object().map(Object::part_list).filter(|parts| !parts.is_empty()).map(|parts| {
         let total_parts_count = parts.len().try_into().ok();
-        let listed = |(number, (range, system_metadata)): (i32, (Range<u64>, Metadata))| {
-            with_checksum!(system_metadata, ObjectPart { part_number: Some(number), size: (range.end - range.start).try_into().ok() })
+        let listed = |(number, Part { range, checksum }): (i32, Part)| {
+            with_checksum!(checksum.as_ref(), ObjectPart { part_number: Some(number), size: (range.end - range.start).try_into().ok() })
         };
         let parts: Vec<_> = (1..).zip(parts).filter(|(number, _)| Some(*number) > part_number_marker).take(limit).map(listed).collect();
         let next_part_number_marker = parts.last().and_then(|part| part.part_number);
@@ -190,17 +202,12 @@ pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttr
         dto::GetObjectAttributesParts { is_truncated, max_parts, next_part_number_marker, part_number_marker, parts, total_parts_count }
     });
     Ok(S3Response::new(dto::GetObjectAttributesOutput {
-        checksum: system_metadata
-            .get(KIND)
-            .map(|kind| with_checksum!(system_metadata, Checksum { checksum_type: Some(kind.clone().into()) })),
+        checksum: checksum_of(&payload).map(|checksum| {
+            with_checksum!(Some(checksum), Checksum { checksum_type: Some(dto::ChecksumType::from_static(checksum.kind().name())) })
+        }),
         e_tag: Some(tag_of(&payload)),
         last_modified: timestamp(written.wall()),
-        version_id: payload
-            .object
-            .as_ref()
-            .map(|object| object.version_id())
-            .filter(|id| *id != ObjectVersionId::Null)
-            .map(|id| id.to_string()),
+        version_id: payload.object().map(Object::version_id).filter(|id| *id != ObjectVersionId::Null).map(|id| id.to_string()),
         object_parts,
         object_size: payload.size.try_into().ok(),
         storage_class: Some(dto::StorageClass::from_static("STANDARD")),

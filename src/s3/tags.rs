@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::model::object::edit::Action;
-use gossip_cdn_service::buckets::documents::{Document as _, Tags};
-use gossip_cdn_service::objects::tags_of;
+use gossip_cdn_protocol::model::object::Tags;
+use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use s3s::xml::Deserializer;
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error, missing};
-use super::read::find;
+use super::read::find_object;
 use super::versions::version_id;
 use super::{Answer, Call};
 
@@ -37,9 +36,9 @@ pub(super) fn tag_set(tags: BTreeMap<String, String>) -> Vec<dto::Tag> {
     tags.into_iter().map(|(key, value)| dto::Tag { key: Some(key), value: Some(value) }).collect()
 }
 
-/// The entry of an object's system metadata for these tags; `None` if there are none.
-pub(super) fn entry(list: Vec<dto::Tag>) -> Result<Option<String>, ApiError> {
-    Ok(Some(tags_in(list, MAX_OF_OBJECT)?).filter(|tags| !tags.0.is_empty()).and_then(|tags| serde_json::to_string(&tags).ok()))
+/// Validates the tags of an object.
+pub(super) fn object_tags(list: Vec<dto::Tag>) -> Result<Tags, ApiError> {
+    tags_in(list, MAX_OF_OBJECT)
 }
 
 /// The tags in the body of a CreateBucket request, which `s3s` does not know.
@@ -57,14 +56,14 @@ pub(super) fn of_new_bucket(call: &Call) -> Result<Option<Tags>, ApiError> {
 }
 
 async fn set<T: Default>(call: &Call, (bucket, key, version): (&str, &str, Option<&str>), list: Vec<dto::Tag>) -> Answer<T> {
-    let action = Action::Annotate { version: version_id(key, version)?, name: Tags::NAME.to_owned(), value: entry(list)? };
+    let action = Action::Annotate { version: version_id(key, version)?, annotation: Annotation::Tags(object_tags(list)?) };
     call.annotate(&call.bucket(bucket).await?, key, action).await
 }
 
 pub(super) async fn get_object_tagging(call: &Call, input: dto::GetObjectTaggingInput) -> Answer<dto::GetObjectTaggingOutput> {
-    let object = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?.payload.object.unwrap_or_default();
-    let version_id = object.written().map(|_| object.version_id().to_string());
-    Ok(S3Response::new(dto::GetObjectTaggingOutput { tag_set: tag_set(tags_of(&object).0), version_id }))
+    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let version_id = object.written.map(|_| object.version_id().to_string());
+    Ok(S3Response::new(dto::GetObjectTaggingOutput { tag_set: tag_set(object.tags.0), version_id }))
 }
 
 pub(super) async fn put_object_tagging(call: &Call, input: dto::PutObjectTaggingInput) -> Answer<dto::PutObjectTaggingOutput> {
@@ -76,14 +75,18 @@ pub(super) async fn delete_object_tagging(call: &Call, input: dto::DeleteObjectT
 }
 
 pub(super) async fn get_bucket_tagging(call: &Call, input: dto::GetBucketTaggingInput) -> Answer<dto::GetBucketTaggingOutput> {
-    let Tags(tags) = call.bucket(&input.bucket).await?.config.document().ok_or_else(|| missing("NoSuchTagSet", "tags"))?;
+    let Tags(tags) = call.bucket(&input.bucket).await?.config.tags;
+    if tags.is_empty() {
+        return Err(missing("NoSuchTagSet", "tags"));
+    }
     Ok(S3Response::new(dto::GetBucketTaggingOutput { tag_set: tag_set(tags) }))
 }
 
 pub(super) async fn put_bucket_tagging(call: &Call, input: dto::PutBucketTaggingInput) -> Answer<dto::PutBucketTaggingOutput> {
-    call.store(&input.bucket, Some(tags_in(input.tagging.tag_set, MAX_OF_BUCKET)?).filter(|tags| !tags.0.is_empty())).await
+    let tags = tags_in(input.tagging.tag_set, MAX_OF_BUCKET)?;
+    call.store(&input.bucket, "tags", tags, |config| &mut config.tags).await
 }
 
 pub(super) async fn delete_bucket_tagging(call: &Call, input: dto::DeleteBucketTaggingInput) -> Answer<dto::DeleteBucketTaggingOutput> {
-    call.store(&input.bucket, None::<Tags>).await
+    call.store(&input.bucket, "tags", Tags::default(), |config| &mut config.tags).await
 }

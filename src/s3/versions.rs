@@ -1,16 +1,15 @@
 //! Implements versioning and object lock: their settings, retentions, legal holds, and the headers about a version.
 
+use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
-use gossip_cdn_protocol::model::object::edit::Action;
-use gossip_cdn_protocol::model::object::lock::{LEGAL_HOLD, LockMode, LockSettings, RETENTION, Retention};
+use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockMode, LockSettings, Period, Retention};
 use gossip_cdn_protocol::{Stamp, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
-use gossip_cdn_service::lifecycle::{Lifecycle, Standing};
-use gossip_cdn_service::objects::tags_of;
 use http1::StatusCode;
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use s3s::{S3Response, dto};
@@ -18,7 +17,7 @@ use s3s::{S3Response, dto};
 use super::buckets::encryption;
 use super::conditions::write_options;
 use super::errors::{ApiError, api_error, custom, missing};
-use super::read::find;
+use super::read::find_object;
 use super::{Answer, Call, seconds, wall_time};
 
 /// The longest default retention, in years, as in S3.
@@ -41,7 +40,7 @@ impl Call {
         self.wish("x-amz-bypass-governance-retention").is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    /// Changes an entry of a version's system metadata.
+    /// Changes a field of a version.
     pub(super) async fn annotate<T: Default>(&self, bucket: &Bucket, key: &str, action: Action) -> Answer<T> {
         let options = write_options(self, Condition::default());
         self.service.edit(&self.principal(), (bucket, key), (action, self.bypasses_governance()), &options).await?;
@@ -52,8 +51,8 @@ impl Call {
     /// and its encryption.
     pub(super) fn tell_version(&self, config: &BucketConfig, (object, size): (&Object, u64), written: Stamp, id: Option<ObjectVersionId>) {
         id.inspect(|id| self.tell("x-amz-version-id", id));
-        if let Some(rules) = config.document::<Lifecycle>().filter(|_| !object.is_archived())
-            && let Some((due, rule)) = rules.expiry((&object.key, size, &tags_of(object)), Standing::Current(written.wall()))
+        if !object.is_archived
+            && let Some((due, rule)) = config.lifecycle.expiry(&object.key, size, &object.tags, Standing::Current(written.wall()))
         {
             let (date, id) = (httpdate::fmt_http_date(seconds(due.min(LAST_DATE))), utf8_percent_encode(&rule.id, CONTROLS));
             self.tell("x-amz-expiration", format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""));
@@ -72,39 +71,47 @@ impl Call {
 
     /// Adds the headers about the locks and the tags of an object.
     pub(super) fn tell_annotations(&self, object: &Object) {
-        if let Some(Retention { mode, until }) = object.retention() {
+        if let Some(Retention { mode, until }) = object.retention {
             self.tell("x-amz-object-lock-mode", mode.name());
             self.tell("x-amz-object-lock-retain-until-date", rfc3339(until));
         }
-        object.system_metadata.get(LEGAL_HOLD).inspect(|status| self.tell("x-amz-object-lock-legal-hold", status));
-        Some(tags_of(object).0.len()).filter(|count| *count > 0).inspect(|count| self.tell("x-amz-tagging-count", count));
+        if let Some(is_on) = object.legal_hold {
+            self.tell("x-amz-object-lock-legal-hold", hold_status(is_on));
+        }
+        if !object.tags.0.is_empty() {
+            self.tell("x-amz-tagging-count", object.tags.0.len());
+        }
     }
 
     /// The bucket of that name, if it allows locks.
     pub(super) async fn locking_bucket(&self, name: &str) -> Result<Bucket, ApiError> {
         self.service.barriers.before_read(self.freshness(), Resource::Bucket(name)).await?;
-        let bucket = Some(self.bucket(name).await?).filter(|bucket| bucket.config.document::<LockSettings>().is_some());
+        let bucket = Some(self.bucket(name).await?).filter(|bucket| bucket.config.lock.is_some());
         bucket.ok_or_else(|| api_error!(InvalidRequest, "This bucket has no object lock configuration. Enable object lock first."))
     }
 
-    /// The entry for a retention with that mode and end; `None` if it has neither.
-    pub(super) fn retention_entry(&self, mode: Option<&str>, until: Option<&dto::Timestamp>) -> Result<Option<String>, ApiError> {
+    /// The retention with that mode and end; `None` if it has neither.
+    pub(super) fn parse_retention(&self, mode: Option<&str>, until: Option<&dto::Timestamp>) -> Result<Option<Retention>, ApiError> {
         match (mode.map(LockMode::named), until.map(wall_time).transpose()?) {
             (None, None) => Ok(None),
             (Some(Some(_)), Some(until)) if until <= self.now() => Err(api_error!(InvalidArgument, "A retention must end in the future.")),
-            (Some(Some(mode)), Some(until)) => Ok(Some(Retention { mode, until }.to_string())),
+            (Some(Some(mode)), Some(until)) => Ok(Some(Retention { mode, until })),
             _ => Err(api_error!(MalformedXML, "A retention needs the mode GOVERNANCE or COMPLIANCE, and a date.")),
         }
     }
 }
 
-/// The entry for a legal hold with that status.
-pub(super) fn hold_entry(status: &str) -> Result<String, ApiError> {
-    if ["ON", "OFF"].contains(&status) {
-        Ok(status.to_owned())
-    } else {
-        Err(api_error!(MalformedXML, "The status of a legal hold is ON or OFF."))
+/// Whether that status turns a legal hold on.
+pub(super) fn parse_hold(status: &str) -> Result<bool, ApiError> {
+    match status {
+        "ON" => Ok(true),
+        "OFF" => Ok(false),
+        _ => Err(api_error!(MalformedXML, "The status of a legal hold is ON or OFF.")),
     }
+}
+
+fn hold_status(is_on: bool) -> &'static str {
+    if is_on { "ON" } else { "OFF" }
 }
 
 pub(super) async fn get_bucket_versioning(call: &Call, input: dto::GetBucketVersioningInput) -> Answer<dto::GetBucketVersioningOutput> {
@@ -126,13 +133,14 @@ pub(super) async fn get_object_lock_configuration(
     call: &Call,
     input: dto::GetObjectLockConfigurationInput,
 ) -> Answer<dto::GetObjectLockConfigurationOutput> {
-    let settings = call.bucket(&input.bucket).await?.config.document();
-    let LockSettings { mode, days, years } =
-        settings.ok_or_else(|| missing("ObjectLockConfigurationNotFoundError", "object lock configuration"))?;
-    let default = mode.map(|mode| dto::DefaultRetention {
-        mode: Some(mode.name().to_owned().into()),
-        days: days.map(Into::into),
-        years: years.map(Into::into),
+    let settings = call.bucket(&input.bucket).await?.config.lock;
+    let settings = settings.ok_or_else(|| missing("ObjectLockConfigurationNotFoundError", "object lock configuration"))?;
+    let default = settings.default_retention.map(|DefaultRetention { mode, period }| {
+        let (days, years) = match period {
+            Period::Days(days) => (Some(days.into()), None),
+            Period::Years(years) => (None, Some(years.into())),
+        };
+        dto::DefaultRetention { mode: Some(mode.name().to_owned().into()), days, years }
     });
     let configuration = dto::ObjectLockConfiguration {
         object_lock_enabled: Some(dto::ObjectLockEnabled::from_static("Enabled")),
@@ -152,16 +160,20 @@ pub(super) async fn put_object_lock_configuration(
         .filter(|wanted| wanted.object_lock_enabled.as_ref().is_some_and(|state| state.as_str() == "Enabled"));
     let mut settings = LockSettings::default();
     if let Some(dto::DefaultRetention { mode, days, years }) = wanted.ok_or_else(malformed)?.rule.and_then(|rule| rule.default_retention) {
-        let period = |number: Option<i32>, most| {
+        let length = |number: i32, most| {
             let bad =
                 || custom("InvalidRetentionPeriod", StatusCode::BAD_REQUEST, format!("A retention lasts from a day to {MAX_YEARS} years."));
-            number.map(|number| u16::try_from(number).ok().filter(|number| (1..=most).contains(number)).ok_or_else(bad)).transpose()
+            u16::try_from(number).ok().filter(|number| (1..=most).contains(number)).ok_or_else(bad)
         };
-        let mode =
-            mode.and_then(|mode| LockMode::named(mode.as_str())).filter(|_| days.is_some() != years.is_some()).ok_or_else(malformed)?;
-        settings = LockSettings { mode: Some(mode), days: period(days, 365 * MAX_YEARS)?, years: period(years, MAX_YEARS)? };
+        let mode = mode.and_then(|mode| LockMode::named(mode.as_str())).ok_or_else(malformed)?;
+        let period = match (days, years) {
+            (Some(days), None) => Period::Days(length(days, 365 * MAX_YEARS)?),
+            (None, Some(years)) => Period::Years(length(years, MAX_YEARS)?),
+            (None, None) | (Some(_), Some(_)) => return Err(malformed()),
+        };
+        settings.default_retention = Some(DefaultRetention { mode, period });
     }
-    call.store(&input.bucket, Some(settings)).await
+    call.store(&input.bucket, "lock", Some(settings), |config| &mut config.lock).await
 }
 
 fn no_lock() -> ApiError {
@@ -170,8 +182,8 @@ fn no_lock() -> ApiError {
 
 pub(super) async fn get_object_retention(call: &Call, input: dto::GetObjectRetentionInput) -> Answer<dto::GetObjectRetentionOutput> {
     call.locking_bucket(&input.bucket).await?;
-    let object = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?.payload.object.unwrap_or_default();
-    let Retention { mode, until } = object.retention().ok_or_else(no_lock)?;
+    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let Retention { mode, until } = object.retention.ok_or_else(no_lock)?;
     let retain_until_date = dto::Timestamp::parse(dto::TimestampFormat::DateTime, &rfc3339(until)).ok();
     let retention = Some(dto::ObjectLockRetention { mode: Some(mode.name().to_owned().into()), retain_until_date });
     Ok(S3Response::new(dto::GetObjectRetentionOutput { retention }))
@@ -179,22 +191,23 @@ pub(super) async fn get_object_retention(call: &Call, input: dto::GetObjectReten
 
 pub(super) async fn put_object_retention(call: &Call, input: dto::PutObjectRetentionInput) -> Answer<dto::PutObjectRetentionOutput> {
     let (bucket, wanted) = (call.locking_bucket(&input.bucket).await?, input.retention.unwrap_or_default());
-    let value = call.retention_entry(wanted.mode.as_ref().map(dto::ObjectLockRetentionMode::as_str), wanted.retain_until_date.as_ref())?;
+    let retention =
+        call.parse_retention(wanted.mode.as_ref().map(dto::ObjectLockRetentionMode::as_str), wanted.retain_until_date.as_ref())?;
     let version = version_id(&input.key, input.version_id.as_deref())?;
-    call.annotate(&bucket, &input.key, Action::Annotate { version, name: RETENTION.to_owned(), value }).await
+    call.annotate(&bucket, &input.key, Action::Annotate { version, annotation: Annotation::Retention(retention) }).await
 }
 
 pub(super) async fn get_object_legal_hold(call: &Call, input: dto::GetObjectLegalHoldInput) -> Answer<dto::GetObjectLegalHoldOutput> {
     call.locking_bucket(&input.bucket).await?;
-    let object = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?.payload.object.unwrap_or_default();
-    let status = Some(object.system_metadata.get(LEGAL_HOLD).ok_or_else(no_lock)?.clone().into());
+    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let status = Some(dto::ObjectLockLegalHoldStatus::from_static(hold_status(object.legal_hold.ok_or_else(no_lock)?)));
     Ok(S3Response::new(dto::GetObjectLegalHoldOutput { legal_hold: Some(dto::ObjectLockLegalHold { status }) }))
 }
 
 pub(super) async fn put_object_legal_hold(call: &Call, input: dto::PutObjectLegalHoldInput) -> Answer<dto::PutObjectLegalHoldOutput> {
     let bucket = call.locking_bucket(&input.bucket).await?;
-    let status = hold_entry(input.legal_hold.and_then(|hold| hold.status).as_ref().map_or("", dto::ObjectLockLegalHoldStatus::as_str))?;
+    let is_on = parse_hold(input.legal_hold.and_then(|hold| hold.status).as_ref().map_or("", dto::ObjectLockLegalHoldStatus::as_str))?;
     let version = version_id(&input.key, input.version_id.as_deref())?;
-    call.audit(format!("legal-hold={status}"));
-    call.annotate(&bucket, &input.key, Action::Annotate { version, name: LEGAL_HOLD.to_owned(), value: Some(status) }).await
+    call.audit(format!("legal-hold={}", hold_status(is_on)));
+    call.annotate(&bucket, &input.key, Action::Annotate { version, annotation: Annotation::LegalHold(is_on) }).await
 }

@@ -8,29 +8,25 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::Payload;
 use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::Action;
-use gossip_cdn_protocol::model::object::lock::{LEGAL_HOLD, RETENTION};
-use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::blobs::Arrived;
-use gossip_cdn_service::buckets::documents::{Document as _, Tags};
 use gossip_cdn_service::buckets::{Bucket, RequiredBucket};
-use gossip_cdn_service::objects::ACL;
 use gossip_cdn_service::{Error, media, objects};
-use gossip_cdn_store::Stored;
+use gossip_cdn_store::{Digests, Stored};
 use http1::StatusCode;
 use s3s::{S3Response, dto};
 
-use super::buckets::acl::acl_entry;
-use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
+use super::buckets::acl::object_acl;
+use super::checksums::{Intake, cut, hex, with_checksum};
 use super::conditions::{condition, condition_of_tag, unwritten, with_size_and_date, write_options};
 use super::errors::{ApiError, api_error};
-use super::versions::{hold_entry, version_id};
+use super::versions::{parse_hold, version_id};
 use super::{Answer, Call, tags};
 
 /// Most keys of one `DeleteObjects`, as in S3.
@@ -48,7 +44,7 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
     let headers = call.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     let lines = headers.filter(|(name, _)| !query.contains_key(*name)).chain(query.iter().map(|(name, value)| (name.as_str(), *value)));
     let mut object = objects::describe(bucket, key, lines)?;
-    object.system_metadata = annotations(call, settings, key).await?;
+    annotate(call, settings, &mut object).await?;
     if let Some((name, codings)) = object.headers.remove_entry("content-encoding") {
         // This coding belongs to the request, not to the object.
         let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
@@ -63,22 +59,20 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
     }
 }
 
-/// The ACL, the tags and the locks that an upload asks for, if its client may.
-async fn annotations(call: &Call, mut bucket: Bucket, key: &str) -> Result<Metadata, ApiError> {
+/// Gives an object the ACL, the tags and the locks that its upload asks for, if its client may.
+async fn annotate(call: &Call, mut bucket: Bucket, object: &mut Object) -> Result<(), ApiError> {
     let tag = |(key, value): (Cow<'_, str>, Cow<'_, str>)| dto::Tag { key: Some(key.into_owned()), value: Some(value.into_owned()) };
     let tags = form_urlencoded::parse(call.wish("x-amz-tagging").unwrap_or_default().as_bytes()).map(tag).collect();
     let until = call.wish("x-amz-object-lock-retain-until-date").map(|date| dto::Timestamp::parse(dto::TimestampFormat::DateTime, date));
     let until = until.transpose().map_err(|_| api_error!(InvalidArgument, "The end of the retention must be a date in ISO 8601."))?;
-    let retention = call.retention_entry(call.wish("x-amz-object-lock-mode"), until.as_ref())?;
-    let hold = call.wish("x-amz-object-lock-legal-hold").map(hold_entry).transpose()?;
-    if retention.is_some() || hold.is_some() {
+    object.retention = call.parse_retention(call.wish("x-amz-object-lock-mode"), until.as_ref())?;
+    object.legal_hold = call.wish("x-amz-object-lock-legal-hold").map(parse_hold).transpose()?;
+    if object.retention.is_some() || object.legal_hold.is_some() {
         bucket = call.locking_bucket(&bucket.name).await?;
     }
-    let acl = call.wants_public(&bucket.config)?.map(acl_entry);
-    let entries = [(ACL, acl), (Tags::NAME, tags::entry(tags)?), (RETENTION, retention), (LEGAL_HOLD, hold)];
-    let metadata = entries.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-    call.service.authorize_new_version(&call.principal(), &bucket, key, &metadata)?;
-    Ok(metadata)
+    object.acl = call.wants_public(&bucket.config)?.map(object_acl);
+    object.tags = tags::object_tags(tags)?;
+    Ok(call.service.authorize_new_version(&call.principal(), &bucket, object)?)
 }
 
 /// The bytes of a request, without their frames.
@@ -86,24 +80,25 @@ pub(super) fn chunks(body: Option<dto::StreamingBlob>) -> impl Stream<Item = Res
     stream::iter(body).flatten().map_err(cut)
 }
 
-pub(super) fn noted_tag(system_metadata: &Metadata) -> Option<dto::ETag> {
-    system_metadata.get(TAG).cloned().map(dto::ETag::Strong)
+/// The entity tag of a part, or of an object that was uploaded in one piece.
+pub(super) fn md5_tag(digests: &Digests) -> Option<dto::ETag> {
+    Some(dto::ETag::Strong(hex(digests.md5)))
 }
 
-/// Receives and publishes an object. Returns its facts.
+/// Receives and publishes an object. Returns its digests.
 pub(super) async fn put(
     call: &Call,
     (mut object, media_type): (Object, String),
     mut intake: Intake<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
-) -> Result<Metadata, ApiError> {
+) -> Result<Digests, ApiError> {
     let quotas = &call.service.blobs.quotas;
     let mut meter = quotas.meter(&call.principal(), intake.announced, || Some(quotas.demand_of(&object))).await?;
     let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(meter.take(chunk?).map_err(ApiError::from)))).await?;
-    let mut system_metadata = intake.finish()?;
-    system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
-    object.system_metadata.extend(system_metadata.clone());
-    publish(call, (object, media_type), stored).await.map(|()| system_metadata)
+    let digests = intake.finish()?;
+    object.etag = Some(hex(digests.md5));
+    object.checksum.clone_from(&digests.checksum);
+    publish(call, (object, media_type), stored).await.map(|()| digests)
 }
 
 /// Writes the version of an object whose payload is here.
@@ -115,14 +110,14 @@ pub(super) async fn publish(call: &Call, (object, media_type): (Object, String),
     let written = call.service.buckets.put(arrived, options, bucket).await;
     let written = written.map_err(|error| unwritten(call, error))?;
     call.copies.set(Some(written.copies));
-    let Some(Payload { object: Some(object), size, .. }) = &written.payload else { return Ok(()) };
-    call.tell_written(object, *size, written.version.stamp)
+    let Some(payload) = &written.payload else { return Ok(()) };
+    payload.object().map_or(Ok(()), |object| call.tell_written(object, payload.size, written.version.stamp))
 }
 
 pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answer<dto::PutObjectOutput> {
     let described = described(call, &input.bucket, &input.key).await?;
-    let system_metadata = put(call, described, Intake::of_body(call, None).await?, chunks(input.body)).await?;
-    Ok(S3Response::new(with_checksum!(system_metadata, PutObjectOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
+    let digests = put(call, described, Intake::of_body(call, None).await?, chunks(input.body)).await?;
+    Ok(S3Response::new(with_checksum!(digests.checksum.as_ref(), PutObjectOutput { e_tag: md5_tag(&digests), ..Default::default() })))
 }
 
 /// What a version id means depends on whether the bucket has versioning, so that must be known for certain.
@@ -157,9 +152,12 @@ async fn delete(
             edit(Action::Mark).await.map(|written| Some(id(written.version.stamp)))
         }
         (Some(_), Some(id)) => {
-            let is_marker =
-                buckets.version(&bucket.name, key, id)?.is_some_and(|(_, version)| version.object().is_some_and(Object::is_marker));
-            edit(Action::Destroy(id)).await.map(|_| is_marker.then_some(id))
+            let is_marker = buckets.version(&bucket.name, key, id)?.is_some_and(|(_, version)| version.content.is_marker());
+            match edit(Action::Destroy(id)).await {
+                // A marker exists, although it has no payload to compare.
+                Err(Error::Precondition(None)) if is_marker => return Err(ApiError::precondition()),
+                destroyed => destroyed.map(|_| is_marker.then_some(id)),
+            }
         }
     };
     match deleted {

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::Sha256Digest;
 use s3s::crypto::{Checksum as _, Md5, Sha256};
 
 use super::Call;
-use super::checksums::{Algorithm, Checksummer, bad_digest, check_checksum, check_content_md5, cut, hex};
+use super::checksums::{Checksummer, bad_digest, check_checksum, check_content_md5, cut, hex, requested_algorithm};
 use super::errors::{ApiError, api_error};
 use super::parameters::{elements, table};
 
@@ -25,14 +25,14 @@ pub(super) async fn receive(call: &Call, operation: &str) -> Result<(), ApiError
     let xml = read(call).await?;
     let mut md5 = Md5::new();
     md5.update(&xml);
-    check_content_md5(call, &hex(md5))?;
+    check_content_md5(call, &hex(md5.finalize()))?;
     let sha256 = call.header("x-amz-content-sha256").filter(|sent| *sent != "UNSIGNED-PAYLOAD");
     if sha256.is_some_and(|sent| sent != Sha256Digest(Sha256::checksum(&xml)).to_string()) {
         return Err(bad_digest("x-amz-content-sha256"));
     }
     // The checksum headers of CompleteMultipartUpload describe the object, not the request body.
     if operation != "CompleteMultipartUpload" {
-        let mut checksummer = Checksummer::new(Algorithm::of(call)?);
+        let mut checksummer = Checksummer::new(requested_algorithm(call)?);
         checksummer.update(&xml);
         check_checksum(call, checksummer.finish().as_ref())?;
     }

@@ -162,17 +162,29 @@ impl BlobResponse {
             etag: payload.map(etag_of),
             size: payload.map(|payload| payload.size),
             media_type: payload.map(|payload| payload.media_type.clone()),
-            file_name: payload.and_then(|payload| payload.file_name.clone()),
-            bucket: payload.and_then(|payload| Some(payload.object.as_ref()?.bucket.clone())),
-            key: payload.and_then(|payload| Some(payload.object.as_ref()?.key.clone())),
+            file_name: payload.and_then(|payload| payload.file_name().map(str::to_owned)),
+            bucket: payload.and_then(|payload| Some(payload.object()?.bucket.clone())),
+            key: payload.and_then(|payload| Some(payload.object()?.key.clone())),
             blake3: payload.map(|payload| payload.hash.to_string()),
             sha256: payload.map(|payload| payload.sha256.to_string()),
             created: written(version.stamp, now),
             deleted: payload.is_none(),
             conflict: false,
-            public: payload.is_some_and(|payload| payload.is_public),
+            public: payload.is_some_and(|payload| payload.is_public_blob()),
             until: None,
             copies: None,
+        }
+    }
+
+    /// Describes a version with any content. The settings of a bucket and a delete marker have no size, but are not
+    /// deleted.
+    pub fn of_version(origin: &str, blob: BlobId, version: &Version, now: WallTime) -> Self {
+        let (bucket, key) = version.content.place().map(|(bucket, key)| (bucket.to_owned(), key.to_owned())).unzip();
+        Self {
+            bucket,
+            key,
+            deleted: version.content.is_tombstone(),
+            ..Self::new(origin, blob, version.id(), version.content.payload(), now)
         }
     }
 
@@ -191,7 +203,7 @@ impl LiveVersion {
     /// Describes a live version of `blob`. `now` is the latest date that it shows.
     pub fn new(blob: BlobId, live: &Version, now: WallTime) -> Self {
         let BlobResponse { version, created, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256, .. } =
-            BlobResponse::new("", blob, live.id(), live.content.payload(), now);
+            BlobResponse::of_version("", blob, live, now);
         let clock = live.clock.iter().map(|(node, stamp)| (node.to_string(), stamp.to_string())).collect();
         let (stamp, origin) = (live.stamp.to_string(), live.origin.to_string());
         Self { version, clock, stamp, created, origin, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256 }

@@ -22,9 +22,9 @@ pub fn link(origin: &str, blob: BlobId, file_name: Option<&str>) -> String {
 
 /// The link of a version: by its key if it has one, which must be of this node's owner.
 pub fn link_of(origin: &str, blob: BlobId, payload: Option<&Payload>) -> String {
-    match payload.and_then(|payload| payload.object.as_ref()).filter(|object| !keys::is_folder(&object.key)) {
+    match payload.and_then(|payload| payload.object()).filter(|object| !keys::is_folder(&object.key)) {
         Some(object) => format!("{origin}{}", keys::path_of(&object.bucket, &object.key)),
-        None => link(origin, blob, payload.and_then(|payload| payload.file_name.as_deref())),
+        None => link(origin, blob, payload.and_then(|payload| payload.file_name())),
     }
 }
 

@@ -268,7 +268,7 @@ fn is_second_over(written: Stamp, now: WallTime) -> bool {
 /// that date, and none will.
 fn strong_date(record: &Record, now: WallTime) -> Option<SystemTime> {
     let [only] = record.versions() else { return None };
-    (is_second_over(only.written(), now) && only.has_own_second()).then(|| last_modified(only.written(), now))
+    (is_second_over(only.written(), now) && !only.shares_second).then(|| last_modified(only.written(), now))
 }
 
 #[cfg(test)]
@@ -288,15 +288,7 @@ mod tests {
     }
 
     fn payload() -> Payload {
-        Payload {
-            hash: ContentHash::of(b"x"),
-            sha256: Sha256Digest([0; 32]),
-            size: 1,
-            media_type: String::new(),
-            file_name: None,
-            object: None,
-            is_public: false,
-        }
+        Payload { hash: ContentHash::of(b"x"), sha256: Sha256Digest([0; 32]), size: 1, media_type: String::new(), kind: Default::default() }
     }
 
     /// A record with that many concurrent versions.
@@ -304,13 +296,7 @@ mod tests {
         let version = |number: u8| {
             let origin = NodeId::from_public_key(&[number; 32]);
             let stamp = Stamp::at(WRITTEN);
-            Version {
-                stamp,
-                origin,
-                content: Content::Tombstone,
-                clock: VectorClock::from_iter([(origin, stamp)]),
-                more: Default::default(),
-            }
+            Version::new(stamp, origin, Content::Tombstone, VectorClock::from_iter([(origin, stamp)]))
         };
         Record::from(Vec::from_iter((1..=versions).map(version)))
     }

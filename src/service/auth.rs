@@ -132,9 +132,9 @@ impl Service {
     /// Checks that the principal may read the version that a read has found. The object may have been replaced by a
     /// private one since the request was authorized.
     pub fn authorize_version(&self, principal: &Principal, found: &Found) -> Result<(), Error> {
-        let Some((object, owner)) = found.payload.object.as_deref().zip(found.blob.owner()) else { return Ok(()) };
+        let Some((object, owner)) = found.payload.object().zip(found.blob.owner()) else { return Ok(()) };
         let resource = Resource::Object(owner, &object.bucket, &object.key);
-        let may_see_version = !object.is_archived() || principal.require_key().is_ok();
+        let may_see_version = !object.is_archived || principal.require_key().is_ok();
         let has_right = may_see_version && owner == self.buckets.owner && principal.check(Right::Read, resource).is_ok();
         if has_right || is_public(&self.config_of(owner, &object.bucket)?, object) {
             Ok(())
@@ -156,7 +156,7 @@ impl Service {
     fn authorize_blob(&self, principal: &Principal, right: Right, blob: BlobId) -> Result<Exposure, Error> {
         let Some(owner) = blob.owner().filter(|_| blob.is_of_key()) else {
             // All concurrent versions must be public, because a client that may read a blob can ask for any of them.
-            let is_public = |record: Record| record.payloads().map(|payload| payload.is_public).min() == Some(true);
+            let is_public = |record: Record| record.payloads().map(|payload| payload.is_public_blob()).min() == Some(true);
             return match principal.check(right, Resource::Blob(blob)) {
                 Err(_) if right == Right::Read && self.store.blob(blob)?.is_some_and(is_public) => Ok(Exposure::Public),
                 verdict => Ok(verdict?),
@@ -168,11 +168,12 @@ impl Service {
             return self.authorize(principal, Right::Admin, Resource::Node);
         }
         let record = self.store.blob(blob)?.unwrap_or_default();
-        let named = record.payloads().find_map(|payload| payload.object.as_deref()).map(|object| match object.key.as_str() {
-            "" if !is_foreign => self.authorize(principal, Right::Admin, Resource::Bucket(&object.bucket)),
-            _ if object.is_archived() && (is_foreign || principal.require_key().is_err()) => Err(principal.refusal(right).into()),
-            key if object.is_archived() => Ok(principal.check(right, Resource::Object(owner, &object.bucket, key))?),
-            key => self.authorize(principal, right, Resource::Object(owner, &object.bucket, key)),
+        let is_archived = record.versions().iter().any(|version| version.content.is_archived());
+        let named = record.place().map(|(bucket, key)| match key {
+            "" if !is_foreign => self.authorize(principal, Right::Admin, Resource::Bucket(bucket)),
+            _ if is_archived && (is_foreign || principal.require_key().is_err()) => Err(principal.refusal(right).into()),
+            _ if is_archived => Ok(principal.check(right, Resource::Object(owner, bucket, key))?),
+            _ => self.authorize(principal, right, Resource::Object(owner, bucket, key)),
         });
         match named {
             Some(Ok(exposure)) => Ok(exposure),
@@ -199,7 +200,7 @@ impl Service {
                 let (config, record) =
                     (self.config_of(owner, bucket)?, self.store.blob(BlobId::of_key(owner, bucket, key))?.unwrap_or_default());
                 // A client that may read an object can ask for any of its concurrent versions.
-                let objects = record.payloads().filter_map(|payload| payload.object.as_deref());
+                let objects = record.payloads().filter_map(|payload| payload.object());
                 objects.map(|object| is_public(&config, object)).min().unwrap_or_else(|| config.is_public(key))
             }
             Resource::Listing(owner, bucket, prefix) => self.config_of(owner, bucket)?.may_all_list(prefix),

@@ -1,6 +1,6 @@
 //! The bucket operations that all APIs share. Each object is stored as a blob, using [`crate::blobs`].
 //!
-//! A bucket's settings are stored as an ordinary object with the empty key.
+//! A bucket's settings are the record with the GUID of its empty key.
 //!
 //! 1. Creating, changing and removing a bucket are ordered writes in both modes. Each reads the settings after a
 //!    barrier, and writes them only if they are still the same (compare-and-swap).
@@ -8,30 +8,30 @@
 //! 3. A bucket exists while it has settings or an object. So a late write brings a removed eventual bucket back, as a
 //!    private one.
 //! 4. Settings can still be concurrent, after two histories have met or among the nodes of a guest without a vote. The
-//!    stricter ones then apply: see `config`.
+//!    stricter ones then apply: see [`BucketSettings::of`].
 
 mod config;
-pub mod documents;
 mod objects;
 pub mod versions;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
-use gossip_cdn_protocol::model::condition::{Condition, Precondition};
+use gossip_cdn_platform::clock;
+pub use gossip_cdn_protocol::model::bucket::BucketConfig;
+use gossip_cdn_protocol::model::bucket::{BucketSettings, Incarnation, MAX_CONFIG};
+use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::{MAX_HEADERS, Object};
+use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Payload, Stamp, Store as _, StoreError, WallTime};
+use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, Store as _, StoreError, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
-pub use self::config::BucketConfig;
-use self::config::StoredSettings;
+use self::config::{check_change, initial_config};
 pub use self::objects::RequiredBucket;
 use crate::auth::{Denial, Principal, Resource};
 use crate::barriers::Freshness;
-use crate::blobs::{Arrived, Blobs, WriteOptions};
+use crate::blobs::{Blobs, WriteOptions};
 use crate::{Error, Service};
 
 /// How many times a change of the settings is tried if concurrent writes keep changing them first.
@@ -42,9 +42,9 @@ const EDIT_PAUSE: Duration = Duration::from_millis(10);
 /// What to do with the record of a bucket's settings.
 enum Edit {
     Keep,
-    Write(Object),
+    Write(BucketSettings),
     /// Write it, if the bucket is empty.
-    WriteIfEmpty(Object),
+    WriteIfEmpty(BucketSettings),
     /// Delete it, if the bucket is empty.
     Delete,
 }
@@ -70,19 +70,22 @@ pub struct Bucket {
     pub created: WallTime,
     /// Its settings.
     pub config: BucketConfig,
-    /// Distinguishes it from earlier buckets of the same name.
-    pub(crate) incarnation: Stamp,
+    /// Distinguishes it from earlier buckets of the same name; `None` if it has objects but no settings.
+    pub(crate) incarnation: Option<Incarnation>,
 }
 
 impl Bucket {
     /// The bucket of that owner and name, if it exists.
     pub(crate) fn read(store: &Store, owner: OwnerId, name: &str) -> Result<Option<Self>, StoreError> {
-        Self::with(store, owner, name, StoredSettings::read(store, owner, name)?)
+        Self::with(store, owner, name, &settings_record(store, owner, name)?)
     }
 
-    fn with(store: &Store, owner: OwnerId, name: &str, stored: StoredSettings) -> Result<Option<Self>, StoreError> {
-        let created = if stored.created.is_some() { stored.created } else { first_stamp(store, owner, name)?.map(|stamp| stamp.wall()) };
-        Ok(created.map(|created| Self { name: name.to_owned(), created, config: stored.config, incarnation: stored.incarnation }))
+    fn with(store: &Store, owner: OwnerId, name: &str, record: &Record) -> Result<Option<Self>, StoreError> {
+        if let Some(BucketSettings { name, incarnation, created, config, .. }) = BucketSettings::of(record) {
+            return Ok(Some(Self { name, created: created.unwrap_or_default(), config, incarnation: Some(incarnation) }));
+        }
+        let Some(first) = first_stamp(store, owner, name)? else { return Ok(None) };
+        Ok(Some(Self { name: name.to_owned(), created: first.wall(), config: initial_config(record), incarnation: None }))
     }
 }
 
@@ -178,15 +181,26 @@ impl Buckets {
         self.write_first_settings(name, change).await
     }
 
+    /// The incarnation of a bucket. One that has no settings gets them first.
+    pub(crate) async fn incarnation(&self, bucket: &Bucket) -> Result<Incarnation, Error> {
+        if let Some(incarnation) = bucket.incarnation {
+            return Ok(incarnation);
+        }
+        Box::pin(self.restore_settings(&bucket.name, &RequiredBucket::Existing)).await?;
+        self.bucket(&bucket.name)?.and_then(|bucket| bucket.incarnation).ok_or(Error::UnknownBucket)
+    }
+
     /// Writes the settings of a bucket, unless it has live ones. Returns whether it wrote them.
     async fn write_first_settings(&self, name: &str, change: impl Fn(&mut BucketConfig)) -> Result<bool, Error> {
-        let decide = |StoredSettings { mut config, created, incarnation, .. }| {
-            if created.is_some() {
+        let decide = |record: &Record| {
+            if record.is_live() {
                 return Ok(Edit::Keep);
             }
+            let mut config = initial_config(record);
             change(&mut config);
-            config.check_change(&BucketConfig::default(), self.blobs.barriers.orders_buckets())?;
-            Ok(Edit::Write(Object { system_metadata: config.encode_new(incarnation), ..Object::new(name, "") }))
+            check_change(&BucketConfig::default(), &config, self.blobs.barriers.orders_buckets())?;
+            let is_provisional = record.winner().is_none() && config == BucketConfig::default();
+            Ok(Edit::Write(BucketSettings { is_provisional, ..BucketSettings::new(name, new_incarnation()?, config) }))
         };
         self.edit(name, decide).await
     }
@@ -194,7 +208,7 @@ impl Buckets {
     /// Changes the settings of a bucket. `change` may run more than once. If it fails, nothing is written.
     pub async fn configure(&self, name: &str, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
-        match self.edit(name, |stored| self.changed(name, stored, &change)).await {
+        match self.edit(name, |record| self.changed(name, record, &change)).await {
             Err(Error::BucketNotEmpty) => {
                 let why = "Only an empty bucket can become strong. Create a new bucket, and copy the objects into it.";
                 Err(Error::Conflict("bucket-not-empty", why.to_owned()))
@@ -206,22 +220,25 @@ impl Buckets {
     /// Fails if [`Self::configure`] would refuse the change now because of the settings. Writes nothing.
     pub async fn check_configure(&self, name: &str, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
-        self.changed(name, StoredSettings::read(&self.store, self.owner, name)?, &change).map(drop)
+        self.changed(name, &settings_record(&self.store, self.owner, name)?, &change).map(drop)
     }
 
     /// The write that applies `change` to the stored settings.
-    fn changed(&self, name: &str, stored: StoredSettings, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<Edit, Error> {
-        let bucket = Bucket::with(&self.store, self.owner, name, stored)?.ok_or(Error::UnknownBucket)?;
+    fn changed(&self, name: &str, record: &Record, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<Edit, Error> {
+        let bucket = Bucket::with(&self.store, self.owner, name, record)?.ok_or(Error::UnknownBucket)?;
         let mut config = bucket.config.clone();
         change(&mut config)?;
-        config.check_change(&bucket.config, self.blobs.barriers.orders_buckets())?;
+        check_change(&bucket.config, &config, self.blobs.barriers.orders_buckets())?;
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
-        let settings = Object { system_metadata: config.encode(bucket.created, bucket.incarnation), ..Object::new(name, "") };
-        settings.validate().map_err(|_| {
-            Error::Invalid(
-                "bad-settings",
-                format!("The settings of a bucket, with its rules and its policy, must fit into {MAX_HEADERS} bytes."),
-            )
+        let incarnation = bucket.incarnation.map_or_else(new_incarnation, Ok)?;
+        let settings = BucketSettings { created: Some(bucket.created), ..BucketSettings::new(name, incarnation, config) };
+        settings.validate().map_err(|error| {
+            let why = if error == ObjectError::SettingsTooLarge {
+                format!("The settings of a bucket, with its rules and its policy, must fit into {MAX_CONFIG} bytes.")
+            } else {
+                "A public prefix must not contain a control character.".to_owned()
+            };
+            Error::Invalid("bad-settings", why)
         })?;
         Ok(if becomes_strong { Edit::WriteIfEmpty(settings) } else { Edit::Write(settings) })
     }
@@ -229,10 +246,10 @@ impl Buckets {
     /// Removes an empty bucket. Its settings are removed too, so unless they are the defaults, the author needs the
     /// admin right.
     pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
-        let decide = |stored: StoredSettings| {
+        let decide = |record: &Record| {
             self.check_empty(name)?;
-            stored.created.ok_or(Error::UnknownBucket)?;
-            let may = stored.config == BucketConfig::default() || author.check(Right::Admin, Resource::Bucket(name)).is_ok();
+            let settings = BucketSettings::of(record).ok_or(Error::UnknownBucket)?;
+            let may = settings.config == BucketConfig::default() || author.check(Right::Admin, Resource::Bucket(name)).is_ok();
             if may { Ok(Edit::Delete) } else { Err(Denial::HasSettings.into()) }
         };
         self.blobs.barriers.pass().await?;
@@ -245,21 +262,22 @@ impl Buckets {
 
     /// Reads the settings of a bucket and applies what `decide` returns, atomically. The caller has passed a barrier.
     /// Waits until the live members know the result. Returns whether anything was written.
-    async fn edit(&self, name: &str, decide: impl Fn(StoredSettings) -> Result<Edit, Error>) -> Result<bool, Error> {
+    async fn edit(&self, name: &str, decide: impl Fn(&Record) -> Result<Edit, Error>) -> Result<bool, Error> {
         let blob = self.id(name, "");
         for tries_left in (0..EDIT_TRIES).rev() {
-            let stored = StoredSettings::read(&self.store, self.owner, name)?;
-            let unchanged = Condition(vec![Precondition::Clock(stored.clock.clone())]);
+            let record = settings_record(&self.store, self.owner, name)?;
+            let unchanged = Condition(vec![Precondition::Clock(record.join())]);
             let empty = unchanged.clone().and(Precondition::BucketIsEmpty(name.to_owned()));
-            let (settings, condition) = match decide(stored)? {
+            let (change, condition) = match decide(&record)? {
                 Edit::Keep => return Ok(false),
-                Edit::Write(settings) => (Some(settings), unchanged),
+                Edit::Write(settings) => (Change::Configure(settings.into()), unchanged),
                 // The coordinator may not have heard yet of this node's objects in an eventual bucket.
-                Edit::WriteIfEmpty(settings) => self.check_empty(name).map(|()| (Some(settings), empty))?,
-                Edit::Delete => (None, empty),
+                Edit::WriteIfEmpty(settings) => self.check_empty(name).map(|()| (Change::Configure(settings.into()), empty))?,
+                Edit::Delete => (Change::Delete, empty),
             };
-            match Box::pin(self.write_settings(blob, settings, condition)).await {
-                Ok(()) => {
+            let write = WriteOptions { condition, ..WriteOptions::default() }.write(Some(blob), change);
+            match Box::pin(self.blobs.write(&Principal::Admin, write, None)).await {
+                Ok(_) => {
                     self.blobs.make_visible(blob).await;
                     return Ok(true);
                 }
@@ -272,15 +290,15 @@ impl Buckets {
         }
         Err(Error::Busy(1, "Other requests are changing this bucket at the same time. Try again.".to_owned()))
     }
+}
 
-    /// Writes or deletes the settings. They have no bytes, so every member that serves them has a full copy.
-    async fn write_settings(&self, blob: BlobId, settings: Option<Object>, condition: Condition) -> Result<(), Error> {
-        let options = WriteOptions { condition, ..WriteOptions::default() };
-        let Some(settings) = settings else { return self.blobs.delete(&Principal::Admin, blob, &options).await.map(drop) };
-        let stored = self.blobs.receive::<Error>(stream::empty()).await?;
-        let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings, Principal::Admin);
-        self.blobs.publish(Some(blob), vec![arrived], options).await.map(drop)
-    }
+/// This node's record of a bucket's settings. It is empty if there is none.
+fn settings_record(store: &Store, owner: OwnerId, bucket: &str) -> Result<Record, StoreError> {
+    Ok(store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default())
+}
+
+fn new_incarnation() -> Result<Incarnation, Error> {
+    Ok(Incarnation(u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?)))
 }
 
 /// Whether a name in a permission may stand for the host of an origin, whose cache the key is meant to purge. Such a

@@ -9,7 +9,7 @@ use gossip_cdn_store::Store;
 use parking_lot::Mutex;
 
 use crate::Service;
-use crate::lifecycle::{Lifecycle, expiry};
+use crate::expiry;
 
 /// An upload is removed after this time without a new part.
 const ABANDONED: Duration = Duration::from_hours(7 * 24);
@@ -56,7 +56,7 @@ pub async fn expire_multipart_uploads(service: Service) {
         for upload in uploads.store.multiparts().await.unwrap_or_default() {
             // This removes an upload whose bucket is gone. One without a readable plan expires like any other.
             let due = uploads.plan(&upload).await.ok().and_then(|plan| {
-                let rules = service.buckets.bucket(&plan.object.bucket).ok()??.config.document::<Lifecycle>()?;
+                let rules = service.buckets.bucket(&plan.object.bucket).ok()??.config.lifecycle;
                 rules.upload_expiry(&plan.object.key, plan.begun).filter(|due| *due <= wall())
             });
             let is_abandoned = |touched| touched + ABANDONED < SystemTime::UNIX_EPOCH + Duration::from_millis(wall().0);

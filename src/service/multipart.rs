@@ -22,11 +22,13 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::grant::IssuedKey;
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::{Object, UPLOAD};
+use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::checksum::{Algorithm, ChecksumType};
+use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{NodeId, Payload, Stamp, WallTime};
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use gossip_cdn_server::tasks::Tasks;
-use gossip_cdn_store::{ChargedKey, Destination, Multipart, PartWriter, Plan, Store};
+use gossip_cdn_store::{ChargedKey, Destination, Digests, Multipart, PartWriter, Plan, Store};
 use tokio::sync::{Mutex, OnceCell, OwnedMutexGuard};
 use uuid::Uuid;
 
@@ -37,19 +39,14 @@ use crate::blobs::{Arrived, Blobs, WriteOptions};
 use crate::buckets::{Buckets, RequiredBucket};
 use crate::quota::Demand;
 
-/// The highest number of a part, as in S3.
-pub const MAX_PARTS: u16 = 10_000;
 /// Most unfinished uploads at one node. A guess: a list reads them all.
 const MAX_UPLOADS: usize = 10_000;
-
-/// The system metadata of an object: its entity tag, checksum and parts.
-type Metadata = BTreeMap<String, String>;
 
 /// The object that an upload has become.
 #[derive(Debug)]
 pub struct Completed {
-    /// Its entity tag, checksum and parts.
-    pub system_metadata: Metadata,
+    /// Its description.
+    pub payload: Payload,
     /// On how many nodes it is known to be durable.
     pub copies: usize,
     /// The stamp of its upload.
@@ -107,6 +104,7 @@ impl MultipartUploads {
         client: Client,
         object: Object,
         media_type: String,
+        checksum: Option<(Algorithm, ChecksumType)>,
         begun: WallTime,
     ) -> Result<UploadId, Error> {
         self.blobs.check_accepted().await?;
@@ -118,8 +116,8 @@ impl MultipartUploads {
         };
         let freshness = Freshness::latest();
         self.blobs.barriers.before_read(&freshness, Resource::Bucket(&object.bucket)).await?;
-        let incarnation = self.buckets.find(&freshness, &object.bucket).await?.incarnation;
-        let plan = Plan { object, media_type, begun, charged_to, incarnation };
+        let incarnation = self.buckets.incarnation(&self.buckets.find(&freshness, &object.bucket).await?).await?;
+        let plan = Plan { object, media_type, begun, charged_to, incarnation, checksum };
         let random: [u8; 10] = clock::random_bytes().map_err(Error::internal)?;
         let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &random).into_uuid();
         let permits = Arc::clone(self.permits().await.map_err(upload_error)?);
@@ -179,9 +177,9 @@ impl MultipartUploads {
         (bucket, upload): (&str, Uuid),
         part: Box<PartWriter>,
         written: WallTime,
-        metadata: Metadata,
+        digests: Digests,
     ) -> Result<(), Error> {
-        self.within_quotas(author, Demand::of_part(bucket, upload, part.number(), part.size()), part.finish(written, metadata)).await
+        self.within_quotas(author, Demand::of_part(bucket, upload, part.number(), part.size()), part.finish(written, digests)).await
     }
 
     /// Runs a write if the quotas allow it. The space stays reserved until it ends, even if the client disconnects.
@@ -204,7 +202,7 @@ impl MultipartUploads {
     /// bucket when the upload began, so it needs no barrier to be sure.
     pub async fn plan(&self, upload: &Multipart) -> Result<Plan, Error> {
         let plan = upload.plan().await.map_err(upload_error)?;
-        if self.buckets.bucket(&plan.object.bucket)?.is_some_and(|bucket| bucket.incarnation == plan.incarnation) {
+        if self.buckets.bucket(&plan.object.bucket)?.is_some_and(|bucket| bucket.incarnation == Some(plan.incarnation)) {
             return Ok(plan);
         }
         self.remove(upload).await.map_err(upload_error)?;
@@ -238,10 +236,10 @@ impl MultipartUploads {
 
     /// The key's object, if an earlier request made it from that upload.
     pub async fn completed(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Completed>, Error> {
-        let Some((written, system_metadata)) = self.object_of(upload, bucket, key).await? else { return Ok(None) };
+        let Some((written, payload)) = self.object_of(upload, bucket, key).await? else { return Ok(None) };
         let copies = self.buckets.confirm(bucket, key).await?;
         self.remove_completed(&self.store.multipart(upload)).await;
-        Ok(Some(Completed { system_metadata, copies, written }))
+        Ok(Some(Completed { payload, copies, written }))
     }
 
     /// Whether the key's object was made from an upload that began at another node. If so, [`Self::completed`] works
@@ -250,13 +248,12 @@ impl MultipartUploads {
         Ok(self.object_of(upload, bucket, key).await?.is_some())
     }
 
-    /// The system metadata of the key's object, if it was made from that upload.
-    async fn object_of(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<(Stamp, Metadata)>, Error> {
+    /// The key's object and the stamp of its upload, if it was made from that upload.
+    async fn object_of(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<(Stamp, Payload)>, Error> {
         self.blobs.barriers.before_read(&Freshness::latest(), Resource::Bucket(bucket)).await?;
-        let object = self.buckets.object(bucket, key)?.and_then(|(stamp, payload)| Some((stamp, payload.object?)));
-        Ok(object
-            .map(|(stamp, object)| (object.written().unwrap_or(stamp), object.system_metadata.clone()))
-            .filter(|(_, metadata)| metadata.get(UPLOAD) == Some(&upload.to_string())))
+        let Some((stamp, payload)) = self.buckets.object(bucket, key)? else { return Ok(None) };
+        let written = payload.object().and_then(|object| object.written).unwrap_or(stamp);
+        Ok((upload_of(&payload) == Some(upload)).then_some((written, payload)))
     }
 
     /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
@@ -275,12 +272,13 @@ impl MultipartUploads {
             let _held = (lock, permit, joining);
             let bucket = RequiredBucket::Incarnation(upload.plan().await.map_err(upload_error)?.incarnation);
             let mut arrived = join.await?;
-            let metadata = &mut Arc::make_mut(arrived.object.get_or_insert_default()).system_metadata;
-            metadata.insert(UPLOAD.to_owned(), upload.id.to_string());
-            let system_metadata = metadata.clone();
-            let Written { copies, version, .. } = uploads.buckets.put(arrived, options, bucket).await?;
+            if let PayloadKind::Object(object) = &mut arrived.kind {
+                Arc::make_mut(object).upload = Some(upload.id);
+            }
+            let Written { copies, version, payload, .. } = uploads.buckets.put(arrived, options, bucket).await?;
             uploads.remove_completed(&upload).await;
-            Ok(Completed { system_metadata, copies, written: version.stamp })
+            let payload = payload.ok_or_else(|| Error::internal("a completed upload has no payload"))?;
+            Ok(Completed { payload, copies, written: version.stamp })
         });
         work.await.map_err(|_| Error::Stopped)?
     }
@@ -288,7 +286,7 @@ impl MultipartUploads {
 
 /// The multipart upload from which a payload was made.
 pub(crate) fn upload_of(payload: &Payload) -> Option<Uuid> {
-    payload.object.as_ref()?.system_metadata.get(UPLOAD)?.parse().ok()
+    payload.object()?.upload
 }
 
 /// Converts an error of the files of a multipart upload.

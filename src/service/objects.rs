@@ -4,20 +4,7 @@ use gossip_cdn_protocol::model::object::{Object, ObjectError, is_kept_header};
 use gossip_cdn_schema::headers::{MAX_THUMBNAIL, THUMBNAIL};
 
 use crate::Error;
-use crate::buckets::documents::{Document as _, Tags};
 use crate::read::thumbnails::thumbnail_of;
-
-/// In [`Object::system_metadata`]: [`PUBLIC_READ`] or [`PRIVATE`], if the object does not follow its bucket.
-pub const ACL: &str = "acl";
-/// The [`ACL`] of an object that everybody may read.
-pub const PUBLIC_READ: &str = "public-read";
-/// The [`ACL`] of an object that needs a key, even in a public bucket.
-pub const PRIVATE: &str = "private";
-
-/// The tags of an object.
-pub fn tags_of(object: &Object) -> Tags {
-    object.system_metadata.get(Tags::NAME).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
-}
 
 /// Describes the object that an upload writes. `lines` are the request's headers, with their names in lowercase.
 ///

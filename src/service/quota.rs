@@ -144,9 +144,8 @@ impl Quotas {
         payload: &Payload,
         completes: Option<Uuid>,
     ) -> Result<Option<Reservation>, Error> {
-        // The settings must stay writable in a full bucket. The core refuses a write into another owner's bucket.
-        let is_counted = |object: &&Object| !object.key.is_empty() && blob.owner() == Some(self.owner);
-        let Some(object) = payload.object.as_deref().filter(is_counted) else { return Ok(None) };
+        // The core refuses a write into another owner's bucket.
+        let Some(object) = payload.object().filter(|_| blob.owner() == Some(self.owner)) else { return Ok(None) };
         self.reserve(Demand { completes, ..Demand::new(&object.bucket, Destination::Object(blob), version_cost(payload)) }).await
     }
 

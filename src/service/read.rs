@@ -64,7 +64,7 @@ impl Found {
 
     /// When its content was uploaded.
     pub fn written(&self) -> Stamp {
-        self.payload.object.as_ref().and_then(|object| object.written()).unwrap_or(self.version.stamp)
+        self.payload.object().and_then(|object| object.written).unwrap_or(self.version.stamp)
     }
 
     /// Ends the read transaction, before a long wait. A concurrent overwrite may then remove the bytes from this node.
@@ -123,7 +123,7 @@ impl Service {
                 return Ok((found, selected, self.blobs.count(opened)));
             }
             // The client's access may rest on the old version being public.
-            let may_follow = |newer: &Found| newer.payload.is_public || !found.payload.is_public;
+            let may_follow = |newer: &Found| newer.payload.is_public_blob() || !found.payload.is_public_blob();
             found = self.successor(&found).await?.filter(may_follow).ok_or(error)?;
             restarts += 1;
         }

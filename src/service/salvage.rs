@@ -6,13 +6,11 @@
 //! 3. A blob stays public only if both versions are.
 //! 4. Only trusted members are asked, because this node cannot check their description of a version.
 
-use std::sync::Arc;
-
 use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
-use gossip_cdn_protocol::model::object::UPLOAD;
+use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Version, VersionId};
 use gossip_cdn_runtime::peers;
 use gossip_cdn_server::pool::Client;
@@ -53,10 +51,13 @@ impl Service {
                        run `gossip-cdn member forget ID` if they are gone for good.";
             return Err(Error::Conflict("not-lost", why.to_owned()));
         }
-        let place = |payload: &Payload| payload.object.as_ref().map(|object| (object.bucket.clone(), object.key.clone()));
+        let place = |payload: &Payload| payload.object().map(|object| (object.bucket.clone(), object.key.clone()));
         let survivors = self.surviving_versions(blob).await?.into_iter().filter_map(|(older, holder)| {
             let mut old = older.content.payload().filter(|old| place(old) == place(&payload) && lost.covers(&older))?.clone();
-            old.is_public &= payload.is_public;
+            if let PayloadKind::Blob(blob) = &mut old.kind {
+                blob.is_public &= payload.is_public_blob();
+                blob.expires = None;
+            }
             Some(Survivor { version: older.id(), payload: old, holder, blob, lost: lost.clone() })
         });
         // Among equal ones the last is chosen, which is this node's own.
@@ -85,7 +86,7 @@ impl Service {
 
     /// Writes the older version over the lost one.
     pub async fn salvage(&self, author: Principal, client: Client, survivor: Survivor) -> Result<Written, Error> {
-        let Survivor { payload, holder, blob, lost, .. } = survivor;
+        let Survivor { mut payload, holder, blob, lost, .. } = survivor;
         let permit = self.blobs.admit(client, payload.size).await?;
         let opened = match holder {
             Some(holder) => self.pass_on(&payload, vec![holder], &(0..payload.size)).await?,
@@ -93,14 +94,14 @@ impl Service {
         };
         let stored = self.blobs.receive(Box::pin(opened.stream(0..payload.size).map_err(|_| Error::NoHolder))).await?;
         drop(permit);
-        let Payload { media_type, file_name, mut object, is_public, .. } = payload;
-        if let Some(object) = &mut object {
+        let is_object = payload.object().is_some();
+        if let Some(object) = payload.object_mut() {
             // Otherwise this write would count as a repeat of that upload's completion.
-            Arc::make_mut(object).system_metadata.remove(UPLOAD);
+            object.upload = None;
         }
-        let arrived = Arrived { stored, media_type, file_name, object, is_public, author };
+        let arrived = Arrived { stored, media_type: payload.media_type, kind: payload.kind, author };
         let options = WriteOptions { condition: Condition(vec![Precondition::Clock(lost.join())]), ..WriteOptions::default() };
-        if arrived.object.is_some() {
+        if is_object {
             return self.buckets.put(arrived, options, RequiredBucket::Existing).await;
         }
         let written = self.blobs.publish(Some(blob), vec![arrived], options).await?;

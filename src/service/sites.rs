@@ -4,18 +4,18 @@
 //!    gets a name under which the node's API answers.
 //! 2. Heads, indexes and rules are a stranger's input. Their size is limited, and they are parsed once for each content.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use gossip_cdn_protocol::model::bucket::SiteSettings;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use gossip_cdn_schema::site::{HEAD, Index, MAX_INDEX, RULE_FILES, Rules, SiteHead};
 use parking_lot::RwLock;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::buckets::Bucket;
@@ -28,13 +28,6 @@ const MAX_DOMAINS: usize = 16;
 const REFRESH: Duration = Duration::from_millis(500);
 /// The most bytes of objects whose parsed form is kept.
 const MAX_PARSED: u64 = 4 * MAX_INDEX;
-
-/// Present if the bucket is served by its releases.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteSettings {
-    /// Its host names at all nodes of the owner. `*.example.org` stands for the names of its previews.
-    pub domains: BTreeSet<String>,
-}
 
 /// What a host name leads to.
 #[derive(Debug, Clone)]
@@ -120,10 +113,7 @@ impl Sites {
 impl Service {
     /// Whether a bucket is served by its releases. A public access block suspends that.
     pub fn has_releases(&self, bucket: &str) -> Result<bool, StoreError> {
-        Ok(self
-            .buckets
-            .bucket(bucket)?
-            .is_some_and(|Bucket { config, .. }| config.document::<SiteSettings>().is_some() && !config.access_block().ignore_acls))
+        Ok(self.buckets.bucket(bucket)?.is_some_and(|Bucket { config, .. }| config.site.is_some() && !config.access_block().ignore_acls))
     }
 
     /// Adds a name to the settings of a site, unless it is taken.
@@ -173,7 +163,7 @@ impl Service {
     fn domains(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let mut names = self.settings.sites.clone();
         for bucket in self.buckets.list("", "", usize::MAX)? {
-            let domains = bucket.config.document::<SiteSettings>().unwrap_or_default().domains;
+            let domains = bucket.config.site.unwrap_or_default().domains;
             for name in domains.into_iter().filter(|name| !self.is_own_name(name)) {
                 names.entry(name).or_insert_with(|| bucket.name.clone());
             }

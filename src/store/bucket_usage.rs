@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Payload, Record, StoreError};
+use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};
 use redb::{Durability, Error, ReadableDatabase as _};
 use uuid::Uuid;
 
@@ -51,16 +51,20 @@ pub fn record_cost(media_type: &str, object: Option<&Object>) -> u64 {
 
 /// The cost of a version in bytes: its content, its record and its file name.
 pub fn version_cost(payload: &Payload) -> u64 {
-    let name = payload.file_name.as_ref().map_or(0, String::len) as u64;
-    payload.size.saturating_add(record_cost(&payload.media_type, payload.object.as_deref()) + name)
+    let name = payload.file_name().map_or(0, str::len) as u64;
+    payload.size.saturating_add(record_cost(&payload.media_type, payload.object()) + name)
 }
 
 impl BucketUsage {
     /// The usage of one record.
     fn of(record: &Record) -> Self {
-        let costs = record.payloads().map(version_cost);
-        let is_archived = record.winner().and_then(|winner| winner.object()).is_some_and(Object::is_archived);
-        Self { objects: (record.winning_hash().is_some() && !is_archived).into(), bytes: costs.fold(0, u64::saturating_add) }
+        let costs = record.versions().iter().map(|version| match &version.content {
+            Content::Payload(payload) => version_cost(payload),
+            Content::DeleteMarker(marker) => RECORD_OVERHEAD + marker.key.len() as u64,
+            Content::Tombstone | Content::Bucket(_) => 0,
+        });
+        let is_current = record.winner().is_some_and(|winner| winner.content.payload().is_some() && !winner.content.is_archived());
+        Self { objects: is_current.into(), bytes: costs.fold(0, u64::saturating_add) }
     }
 }
 
@@ -130,9 +134,9 @@ impl UsageChanges {
     /// Notes that the record of a blob changed from `old` to `new`.
     pub(crate) fn note(&mut self, blob: BlobId, old: Option<&Record>, new: &Record) {
         for (record, sign) in old.map(|old| (old, -1)).into_iter().chain([(new, 1)]) {
-            let object = record.versions().iter().find_map(|version| version.content.payload()?.object.as_deref());
-            let Some((object, owner)) = object.filter(|object| !object.key.is_empty()).zip(blob.owner()) else { continue };
-            let (usage, counters) = (BucketUsage::of(record), self.0.entry(index_key(owner, &object.bucket, "")).or_default());
+            let Some(((bucket, _), owner)) = record.place().filter(|(_, key)| !key.is_empty()).zip(blob.owner()) else { continue };
+            let usage = BucketUsage::of(record);
+            let counters = self.0.entry(index_key(owner, bucket, "")).or_default();
             *counters = (counters.0 + sign * i128::from(usage.objects), counters.1 + sign * i128::from(usage.bytes));
         }
     }
@@ -244,11 +248,11 @@ impl Unfinished {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
+    use gossip_cdn_protocol::model::bucket::Incarnation;
     use gossip_cdn_protocol::{Content, WallTime};
 
     use super::*;
+    use crate::Digests;
     use crate::Plan;
     use crate::fixture::{Fixture, content, write};
 
@@ -258,7 +262,7 @@ mod tests {
 
     fn object(key: &str, size: u64) -> Content {
         let payload = content(b"", None).payload().unwrap().clone();
-        Content::Payload(Payload { size, object: Some(Arc::new(Object::new("app", key))), ..payload })
+        Content::Payload(Payload { size, kind: Object::new("app", key).into(), ..payload })
     }
 
     /// Writes a version of a key over `before`, and merges it into the stored record.
@@ -335,11 +339,12 @@ mod tests {
     async fn unfinished_uploads_count_until_they_are_removed_also_after_a_crash() {
         let fixture = Fixture::new();
         let (upload, begun) = (fixture.store.multipart(Uuid::from_u128(1)), WallTime(1));
-        let (object, incarnation) = (Object::new("app", "a"), Default::default());
-        upload.begin(Plan { object, media_type: "text/plain".into(), begun, charged_to: None, incarnation }).await.unwrap();
+        let object = Object::new("app", "a");
+        let incarnation = Incarnation(1);
+        upload.begin(Plan { object, media_type: "text/plain".into(), begun, charged_to: None, incarnation, checksum: None }).await.unwrap();
         for (number, size) in [(1, 100), (2, 20), (1, 3)] {
             let part = upload.write_part(number, None).await.unwrap().write(&vec![0; size]).await.unwrap();
-            part.finish(begun, BTreeMap::new()).await.unwrap();
+            part.finish(begun, Digests::default()).await.unwrap();
         }
         for store in [&fixture.store, &fixture.after_a_crash().store] {
             assert_eq!(["app", "other"].map(|bucket| store.unfinished_bytes(bucket)), [EMPTY + 2 * RECORD_OVERHEAD + 23, 0]);

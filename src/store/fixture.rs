@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::item::ItemHasher;
+use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp, StoreError, Version};
 use proptest::test_runner::{Config, FileFailurePersistence};
 use tempfile::TempDir;
@@ -189,9 +190,7 @@ pub(super) fn content(bytes: &[u8], name: Option<&str>) -> Content {
         sha256: Sha256Digest([0; 32]),
         size: bytes.len() as u64,
         media_type: "text/plain".into(),
-        file_name: name.map(Into::into),
-        object: None,
-        is_public: false,
+        kind: PayloadKind::Blob(Blob { file_name: name.map(Into::into), ..Blob::default() }),
     })
 }
 
@@ -201,7 +200,7 @@ pub(super) fn write(record: &Record, origin: u8, stamp: u64, content: Content) -
     let stamp = Stamp(stamp.max(clock.greatest().0 + 1));
     clock.include(node(origin), stamp);
     let mut record = record.clone();
-    record.insert(Version { stamp, origin: node(origin), content, clock, more: Default::default() });
+    record.insert(Version::new(stamp, node(origin), content, clock));
     record
 }
 

@@ -90,7 +90,7 @@ use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
-pub use multipart::{ChargedKey, MIN_PART, Multipart, PartWriter, Plan, StoredPart};
+pub use multipart::{ChargedKey, Digests, MIN_PART, Multipart, PartWriter, Plan, StoredPart};
 pub use objects::schedule::{Appointment, Subject};
 pub use objects::versions::VersionPage;
 pub use objects::{KeyPage, KeyQuery, ListedObject};

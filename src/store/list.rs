@@ -225,7 +225,7 @@ fn by_name(view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> R
 /// Whether the entry of that cursor is the first of its name that the search finds. So no blob is listed twice.
 fn is_first(cursor: &[u8], search: &str, record: &Record) -> bool {
     let payload = record.winner().and_then(|winner| winner.content.payload());
-    let name = payload.and_then(|payload| payload.file_name.as_deref()).unwrap_or_default();
+    let name = payload.and_then(|payload| payload.file_name()).unwrap_or_default();
     let first = indexed_names(name).into_iter().find(|name| name.trim_start_matches(WORDS).starts_with(search));
     first.is_some_and(|first| indexes::name_and_blob(cursor).is_some_and(|(name, _)| name == first.as_bytes()))
 }

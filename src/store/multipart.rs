@@ -16,7 +16,6 @@
 
 mod assembly;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -25,8 +24,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::{ContentHash, Stamp, WallTime};
+use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType};
+use gossip_cdn_protocol::{ContentHash, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -55,11 +56,11 @@ pub struct Plan {
     /// When it began.
     pub begun: WallTime,
     /// Whose share of the limit on unfinished uploads it uses; `None` at an open node.
-    #[serde(default)]
     pub charged_to: Option<ChargedKey>,
     /// Distinguishes its bucket from later buckets of the same name.
-    #[serde(default)]
-    pub incarnation: Stamp,
+    pub incarnation: Incarnation,
+    /// The checksum that the object is to get.
+    pub checksum: Option<(Algorithm, ChecksumType)>,
 }
 
 /// The access key that began a multipart upload.
@@ -71,6 +72,15 @@ pub struct ChargedKey {
     pub is_presigned: bool,
 }
 
+/// What an S3 client compares with the bytes that it has sent.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Digests {
+    /// Their MD5, which is also their entity tag.
+    pub md5: [u8; 16],
+    /// The checksum that the client asked for.
+    pub checksum: Option<Checksum>,
+}
+
 /// The description of a part.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StoredPart {
@@ -80,12 +90,10 @@ pub struct StoredPart {
     pub size: u64,
     /// When it was uploaded.
     pub written: WallTime,
-    /// Its entity tag and checksum, as in [`Object::system_metadata`].
-    #[serde(rename = "facts")]
-    pub system_metadata: BTreeMap<String, String>,
+    /// Its MD5 and its checksum.
+    pub digests: Digests,
     hash: ContentHash,
     /// Where its bytes begin in the shared file; `None` if they are in its own file.
-    #[serde(default)]
     offset: Option<u64>,
 }
 
@@ -282,13 +290,13 @@ impl PartWriter {
     }
 
     /// Makes the part durable. It replaces an earlier one of its number.
-    pub async fn finish(mut self: Box<Self>, written: WallTime, system_metadata: BTreeMap<String, String>) -> io::Result<()> {
+    pub async fn finish(mut self: Box<Self>, written: WallTime, digests: Digests) -> io::Result<()> {
         self.booking.extend(self.collected.len() as u64).await?;
         blocking(move || {
             self.spill()?;
             let Self { upload, number, file, slot, hasher, .. } = *self;
             let (size, hash, offset) = (hasher.count(), ContentHash(hasher.finalize().into()), slot.as_ref().map(|slot| slot.offset));
-            let (part, unfinished) = (StoredPart { number, size, written, system_metadata, hash, offset }, &upload.store.shared.unfinished);
+            let (part, unfinished) = (StoredPart { number, size, written, digests, hash, offset }, &upload.store.shared.unfinished);
             let json = serde_json::to_vec(&part)?;
             file.file.write_all_at(&[&json[..], &(json.len() as u64).to_be_bytes()].concat(), part.own_bytes())?;
             if let Some(slot) = &slot {

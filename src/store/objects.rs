@@ -8,6 +8,8 @@
 //! value  stamp (8), BLAKE3 (32), size, ETag or an empty string, flags (1) unless none is set
 //! ```
 //!
+//! The settings of a bucket and a delete marker have no payload, so their hash and their size are zero.
+//!
 //! 1. Keys are sorted by their bytes, as in S3. Some sync clients delete files if a listing has any other order.
 //! 2. A listing reads only this index. A page costs one seek, plus one for each folder (common prefix) on it.
 
@@ -15,12 +17,11 @@ pub(crate) mod schedule;
 pub(crate) mod versions;
 
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
-use gossip_cdn_protocol::model::object::{LIFECYCLE, Object, TAG};
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{ContentHash, Payload, Stamp, StoreError};
+use gossip_cdn_protocol::{ContentHash, Stamp, StoreError, Version};
 use redb::Error;
 
-use super::tables::encoding::{Rest, write_number, write_text};
+use super::tables::encoding::{Rest, flag, write_number, write_text};
 use super::view::View;
 use super::{Store, reading, tables};
 
@@ -85,7 +86,7 @@ impl KeyQuery<'_> {
 }
 
 impl Store {
-    /// A page of a bucket, without the object that holds its settings.
+    /// A page of a bucket, without its settings.
     pub fn objects(&self, owner: OwnerId, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, StoreError> {
         reading(|| page(&self.shared.view()?, &index_key(owner, bucket, ""), query))
     }
@@ -103,16 +104,18 @@ pub(super) fn index_key(owner: OwnerId, bucket: &str, key: &str) -> Vec<u8> {
     [&owner.0.to_be_bytes(), bucket.as_bytes(), &[0], key.as_bytes()].concat()
 }
 
-pub(super) fn index_value(stamp: Stamp, payload: &Payload, object: &Object) -> Vec<u8> {
-    let mut bytes = [&stamp.0.to_be_bytes()[..], &payload.hash.0].concat();
-    write_number(&mut bytes, payload.size);
-    write_text(&mut bytes, object.system_metadata.get(TAG).map_or("", String::as_str));
-    let flags = [
-        (HAS_ID, object.version_id() != ObjectVersionId::Null),
-        (MARKER, object.is_marker()),
-        (HAS_LIFECYCLE, object.system_metadata.contains_key(LIFECYCLE)),
-    ];
-    bytes.extend(flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).reduce(|flags, flag| flags | flag));
+pub(super) fn index_value(version: &Version) -> Vec<u8> {
+    let content = &version.content;
+    let hash = content.payload().map_or([0; 32], |payload| payload.hash.0);
+    let mut bytes = [&version.written().0.to_be_bytes()[..], &hash].concat();
+    write_number(&mut bytes, content.payload().map_or(0, |payload| payload.size));
+    write_text(&mut bytes, content.object().and_then(|object| object.etag.as_deref()).unwrap_or_default());
+    let flags = flag(HAS_ID, matches!(content.version_id(), Some(ObjectVersionId::Stamp(_))))
+        | flag(MARKER, content.is_marker())
+        | flag(HAS_LIFECYCLE, content.bucket().is_some_and(|settings| !settings.config.lifecycle.is_empty()));
+    if flags != 0 {
+        bytes.push(flags);
+    }
     bytes
 }
 

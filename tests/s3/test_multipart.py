@@ -1,5 +1,7 @@
 """Uploads in parts, also when something fails."""
 
+import base64
+import hashlib
 import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -68,6 +70,21 @@ class Multipart(WithBucket):
             self.refused("InvalidPart", self.complete, parts=[{**part, **wrong}])
         self.complete([{**part, "ChecksumCRC32": "NhCmhg=="}])
         self.assertEqual(self.read(), b"hello")
+
+    def test_the_checksums_of_many_parts_are_kept_and_copied(self):
+        self.alone()
+        self.begin(ChecksumAlgorithm="SHA256")
+        sums, parts = [], []
+        for number in range(1, 25):
+            body = bytes([number]) + LARGE[1:]
+            sums.append(base64.b64encode(hashlib.sha256(body).digest()).decode())
+            parts.append({**self.part(self.a, number, body, ChecksumSHA256=sums[-1]), "ChecksumSHA256": sums[-1]})
+        self.complete(parts)
+        self.a.s3.copy_object(Bucket=self.bucket, Key="copy", CopySource=self.at)
+        for at in [self.at, {**self.at, "Key": "copy"}]:
+            listed = self.a.s3.get_object_attributes(**at, ObjectAttributes=["ObjectParts"])["ObjectParts"]["Parts"]
+            self.assertEqual([part["ChecksumSHA256"] for part in listed], sums)
+            self.assertEqual(self.a.s3.head_object(**at, PartNumber=24, ChecksumMode="ENABLED")["ChecksumSHA256"], sums[-1])
 
     def test_a_part_that_fails_or_whose_client_vanishes_leaves_the_earlier_one(self):
         self.alone()

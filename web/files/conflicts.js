@@ -75,6 +75,7 @@ function card(found, version, wins, done) {
   const source = `/blobs/${found.id}?version=${encodeURIComponent(version.version)}`;
   const named = found.versions.find((each) => each.bucket);
   const mayChoose = may(version.deleted ? 'delete' : 'write', named?.bucket, named?.key);
+  const hasBytes = !version.deleted && version.key !== '';
   const what = wins ? texts.keep : texts.choose;
   const choose = h('button', { type: 'button', className: wins ? 'quiet' : '', 'aria-label': texts.label(what, version.origin) }, what);
   choose.addEventListener('click', async () => {
@@ -94,7 +95,7 @@ function card(found, version, wins, done) {
   return h('li', { className: wins ? 'version wins' : 'version' },
     h('p', { className: 'head' }, h('span', { className: wins ? 'chip good' : 'chip' }, wins ? texts.winner : texts.sibling),
       h('strong', null, version.deleted ? texts.tombstone : version.key === '' ? texts.settings : `${tame(version.file_name ?? '')} ${size(version.size)}`)),
-    version.deleted ? null : preview({ ...version, id: found.id, public: found.public }, true),
+    hasBytes ? preview({ ...version, id: found.id, public: found.public }, true) : null,
     h('dl', { className: 'facts' }, rows.filter(Boolean).map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)))),
-    h('div', { className: 'row' }, mayChoose ? choose : null, version.deleted ? null : anchor(found, { href: `${source}&download`, download: '' }, texts.download)));
+    h('div', { className: 'row' }, mayChoose ? choose : null, hasBytes ? anchor(found, { href: `${source}&download`, download: '' }, texts.download) : null));
 }

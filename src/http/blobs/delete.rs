@@ -46,11 +46,11 @@ pub(crate) async fn delete_named(
 async fn remove(request: &HttpRequest, service: &Service, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Error> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let payload = record.winner().and_then(|winner| winner.content.payload());
-    if payload.zip(name).is_some_and(|(payload, name)| payload.file_name.as_deref() != Some(name)) {
+    if payload.zip(name).is_some_and(|(payload, name)| payload.file_name() != Some(name)) {
         return Err(other_name());
     }
-    let object = record.payloads().find_map(|payload| payload.object.as_deref()).filter(|_| !service.is_foreign_object(blob));
-    remove_from(request, service, object.map(|object| object.bucket.as_str()), blob).await
+    let bucket = record.place().map(|(bucket, _)| bucket).filter(|_| !service.is_foreign_object(blob));
+    remove_from(request, service, bucket, blob).await
 }
 
 /// Deletes a blob. `bucket` is its bucket, if it is an object of this node's owner.

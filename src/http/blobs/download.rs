@@ -121,7 +121,7 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
 #[get("/blobs/{id}/")]
 pub(crate) async fn index(May(blob): MayRead<BlobId>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?;
-    let name = record.as_ref().and_then(|record| record.winner()?.content.payload()?.file_name.as_deref());
+    let name = record.as_ref().and_then(|record| record.winner()?.content.payload()?.file_name());
     let name = name.ok_or(Error::UnknownBlob)?;
     let (link, folder) = (link("", blob, Some(name)), format!("/blobs/{blob}/"));
     let end = link.strip_prefix(&folder).ok_or(Error::UnknownBlob)?;
@@ -220,7 +220,7 @@ pub(crate) async fn send(
     query: &DownloadQuery,
     policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
-    let is_other_name = |found: &Found| name.is_some_and(|name| found.payload.file_name.as_deref() != Some(name));
+    let is_other_name = |found: &Found| name.is_some_and(|name| found.payload.file_name() != Some(name));
     if query.thumbnail.as_deref().is_some_and(is_set) && !is_other_name(&found) {
         return Box::pin(super::thumbnail::answer(request, service, found)).await;
     }
@@ -347,9 +347,7 @@ fn parts_of(headers: &HeaderMap, payload: &Payload) -> Result<Vec<Range<u64>>, E
         Selection::Whole => Ok(Vec::new()),
         Selection::Part(part) => Ok(vec![part]),
         // The client would apply the coding to the frame around the parts.
-        Selection::Parts(_) if payload.object.as_ref().is_some_and(|object| object.headers.contains_key("content-encoding")) => {
-            Ok(Vec::new())
-        }
+        Selection::Parts(_) if payload.object().is_some_and(|object| object.headers.contains_key("content-encoding")) => Ok(Vec::new()),
         Selection::Parts(parts) => Ok(parts),
         Selection::Unsatisfiable => Err(Error::Range(payload.size)),
     }

@@ -52,7 +52,7 @@ pub(crate) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
     let Subject { version, modified, payload, pinned, save, .. } = subject;
     let lasting = const { HeaderValue::from_static("public, max-age=31536000, immutable") };
     // A bucket may become private, so caches have to ask about its objects.
-    let cached = if pinned && payload.object.is_none() { lasting } else { const { HeaderValue::from_static("no-cache") } };
+    let cached = if pinned && payload.object().is_none() { lasting } else { const { HeaderValue::from_static("no-cache") } };
     answer
         .insert_header((header::ETAG, gossip_cdn_schema::headers::etag_of(payload)))
         .insert_header((header::LAST_MODIFIED, value(httpdate::HttpDate::from(modified))))
@@ -71,7 +71,7 @@ pub(crate) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, c
     let Subject { blob, payload, save, in_browser, conflict, policy, .. } = subject;
     validate(answer, subject);
     kept(answer, payload, |_| true);
-    if payload.object.is_some() {
+    if payload.object().is_some() {
         answer.insert_header((BLOB, value(blob)));
     }
     if let Some(policy) = policy.header(&payload.media_type) {
@@ -97,7 +97,7 @@ pub(crate) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, c
 
 /// Adds the wanted ones of the headers that an object keeps.
 fn kept(answer: &mut HttpResponseBuilder, payload: &Payload, is_wanted: fn(&str) -> bool) {
-    for (name, text) in payload.object.iter().flat_map(|object| served_headers(object)).filter(|(name, _)| is_wanted(name)) {
+    for (name, text) in payload.object().into_iter().flat_map(served_headers).filter(|(name, _)| is_wanted(name)) {
         if let (Ok(name), Ok(text)) = (HeaderName::try_from(name), HeaderValue::try_from(text)) {
             answer.insert_header((name, text));
         }

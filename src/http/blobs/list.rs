@@ -74,7 +74,7 @@ pub(crate) async fn list(
 /// Describes the winner of a blob. Every stored record has one.
 pub(crate) fn describe(origin: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<BlobResponse> {
     let winner = record.winner()?;
-    Some(BlobResponse::new(origin, blob, winner.id(), winner.content.payload(), now).conflict(record.versions().len() > 1))
+    Some(BlobResponse::of_version(origin, blob, winner, now).conflict(record.versions().len() > 1))
 }
 
 fn query(wish: ListParams) -> Result<ListQuery, Error> {

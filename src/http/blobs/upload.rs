@@ -19,7 +19,7 @@ use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::grant::link::PARAMETER;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::model::version::MAX_TEXT;
+use gossip_cdn_protocol::model::version::{Blob, MAX_TEXT, PayloadKind};
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, Sha256Digest, VersionId, wire};
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::headers::{ONE_COPY, essence};
@@ -81,7 +81,7 @@ impl UploadQuery {
     /// Whether a blob outside buckets becomes public. `before` is the payload that it replaces.
     fn is_public(&self, service: &Service, before: Option<&PayloadRecord>) -> Result<bool, Error> {
         match self.public.as_deref() {
-            None => Ok(before.map_or(service.settings.public_blobs, |before| before.is_public)),
+            None => Ok(before.map_or(service.settings.public_blobs, |before| before.is_public_blob())),
             Some("" | "true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
             Some(_) => Err(Error::Invalid("bad-query", "The public parameter must be true or false.".to_owned())),
@@ -248,7 +248,8 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
         return Err(Error::Invalid("bad-query", "`from_version` can only be used with PUT /blobs/{id}.".to_owned()));
     }
     refuse_partial(headers)?;
-    let options = WriteOptions { expires: query.expires((service.wall)())?, ..options(headers, copies)? };
+    let expires = query.expires((service.wall)())?;
+    let options = options(headers, copies)?;
     service.blobs.check_condition(target.blob, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let given = target.name.or_else(|| query.name.clone()).or_else(|| header_name(headers));
@@ -261,11 +262,14 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     if is_blind && query.public.is_some() && query.is_public(service, None)? {
         return Err(Denial::Lacks(Right::Read).into());
     }
-    let (file_name, mut detector) = match &target.object {
-        Some(object) => (None, TypeDetector::new(declared, Some(base_name(&object.key)))?),
-        None => refuse_coding(headers).and_then(|()| named(file_name(given.as_deref())?, declared, before.filter(|_| !is_blind)))?,
+    let (kind, mut detector) = if let Some(object) = &target.object {
+        (PayloadKind::Object(Arc::clone(object)), TypeDetector::new(declared, Some(base_name(&object.key)))?)
+    } else {
+        refuse_coding(headers)?;
+        let (file_name, detector) = named(file_name(given.as_deref())?, declared, before.filter(|_| !is_blind))?;
+        (PayloadKind::Blob(Blob { file_name, is_public: query.is_public(service, before)?, expires }), detector)
     };
-    let (is_public, author) = (target.object.is_none() && query.is_public(service, before)?, auth::principal(request));
+    let author = auth::principal(request);
 
     let length = content_length(headers).unwrap_or_default();
     service.blobs.check_size(length)?;
@@ -278,7 +282,7 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     drop(permit);
     check_digest(&expected, stored.sha256)?;
     let bucket = target.object.is_some().then(|| RequiredBucket::CreatedBy(author.clone()));
-    let arrived = Arrived { stored, media_type: detector.media_type(), file_name, object: target.object, is_public, author };
+    let arrived = Arrived { stored, media_type: detector.media_type(), kind, author };
     let written = match bucket {
         Some(bucket) => vec![service.buckets.put(arrived, options, bucket).await?],
         None => service.blobs.publish(target.blob, vec![arrived], options).await?,
@@ -291,17 +295,19 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     let (headers, copies) = (request.headers(), upload.copies().await?);
     refuse_partial(headers)?;
     refuse_coding(headers)?;
-    let options = WriteOptions { expires: query.expires((service.wall)())?, ..options(headers, copies)? };
+    let expires = query.expires((service.wall)())?;
+    let options = options(headers, copies)?;
     service.blobs.check_condition(None, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let client_timeout = service.settings.client_timeout;
+    let unnamed = Blob { file_name: None, is_public: query.is_public(service, None)?, expires };
+    let author = auth::principal(request);
     // The length of a form is more than that of its files.
-    let (is_public, author) = (query.is_public(service, None)?, auth::principal(request));
     let mut meter = service.blobs.quotas.meter(&author, None, || None).await?;
     let permit = service.blobs.admit(client_of(request), content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body.clone() } else { body.clone().digested() };
-    let arrived = files(service, Multipart::new(headers, body.clone()), &mut meter, is_public, &author).await?;
+    let arrived = files(service, Multipart::new(headers, body.clone()), &mut meter, &unnamed, &author).await?;
     body::finish(&mut body, client_timeout).await?;
     body.digest().map_or(Ok(()), |found| check_digest(&expected, found))?;
     drop(permit);
@@ -312,12 +318,12 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     answer(upload, &written).await
 }
 
-/// Receives every file of a form; other fields are read and dropped.
+/// Receives every file of a form; other fields are read and dropped. Each file gets the fields of `unnamed`.
 async fn files(
     service: &Service,
     mut form: Multipart,
     meter: &mut UploadMeter,
-    is_public: bool,
+    unnamed: &Blob,
     author: &Principal,
 ) -> Result<Vec<Arrived>, Error> {
     let client_timeout = service.settings.client_timeout;
@@ -338,7 +344,8 @@ async fn files(
         let bytes = (&mut field).map_err(|error| body::bad_form(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
         let stored = service.blobs.receive(bytes.map(|chunk| meter.take(chunk?))).await?;
         check_digest(&expected, stored.sha256)?;
-        arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None, is_public, author: author.clone() });
+        let kind = PayloadKind::Blob(Blob { file_name, ..unnamed.clone() });
+        arrived.push(Arrived { stored, media_type: detector.media_type(), kind, author: author.clone() });
     }
     Ok(arrived)
 }
@@ -411,8 +418,8 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
 fn describe(request: &HttpRequest, service: &Service, origin: &str, written: &Written, query: &UploadQuery) -> Result<BlobResponse, Error> {
     let mut described = BlobResponse::new(origin, written.blob, written.version, written.payload.as_ref(), (service.wall)());
     described.copies = query.copies.map(|_| written.copies);
-    let is_private =
-        service.settings.is_locked && written.payload.as_ref().is_some_and(|payload| payload.object.is_none() && !payload.is_public);
+    let is_private = service.settings.is_locked
+        && written.payload.as_ref().is_some_and(|payload| payload.object().is_none() && !payload.is_public_blob());
     // If the client chose the GUID, the link could open what others write to it.
     if is_private && (!request.extensions().contains::<BlobId>() || auth::may_read_target(request)) {
         let token = service.create_link(&auth::principal(request), &Shared::Blob(written.blob), shares::WEEK)?;
@@ -473,11 +480,11 @@ fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Erro
 fn named(name: Option<String>, declared: Option<&str>, before: Option<&PayloadRecord>) -> Result<(Option<String>, TypeDetector), Error> {
     Ok(match before {
         Some(before) if name.is_none() && declared.is_none() => {
-            (before.file_name.clone(), TypeDetector::kept(&before.media_type, before.file_name.as_deref()))
+            (before.file_name().map(str::to_owned), TypeDetector::kept(&before.media_type, before.file_name()))
         }
         before => {
             let detector = TypeDetector::new(declared, name.as_deref())?;
-            (name.or_else(|| before?.file_name.clone()), detector)
+            (name.or_else(|| before?.file_name().map(str::to_owned)), detector)
         }
     })
 }
@@ -522,9 +529,7 @@ mod tests {
             sha256,
             size: 1,
             media_type: "video/webm".into(),
-            file_name: Some("a.webm".into()),
-            object: None,
-            is_public: false,
+            kind: PayloadKind::Blob(Blob { file_name: Some("a.webm".into()), ..Blob::default() }),
         };
         let of = |name: Option<&str>, declared| {
             let (name, detector) = named(name.map(Into::into), declared, Some(&before)).ok().unwrap();

@@ -7,7 +7,6 @@ use gossip_cdn_protocol::{BlobId, Record};
 use gossip_cdn_schema::blobs::{LiveVersion, Versions};
 use gossip_cdn_schema::links::link_of;
 use gossip_cdn_service::auth::{Principal, Resource};
-use gossip_cdn_service::objects::ACL;
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{May, MayRead};
@@ -31,7 +30,7 @@ pub(crate) async fn versions(May(blob): MayRead<BlobId>, request: HttpRequest, s
         winner: winner.id().to_string(),
         reason: reason(&record),
         public: !service.settings.is_locked || service.allows(&Principal::Anonymous, Right::Read, Resource::Blob(blob)),
-        acl: named.and_then(|payload| payload.object.as_ref()?.system_metadata.get(ACL).cloned()),
+        acl: named.and_then(|payload| payload.object()?.acl).map(|acl| acl.name().to_owned()),
         versions: record.versions().iter().map(|version| LiveVersion::new(blob, version, now)).collect(),
     };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(answer))
@@ -69,7 +68,7 @@ mod tests {
     fn version(node: u8, stamp: u64) -> Version {
         let origin = NodeId::from_public_key(&[node; 32]);
         let stamp = Stamp(stamp);
-        Version { stamp, origin, content: Content::Tombstone, clock: VectorClock::from_iter([(origin, stamp)]), more: Default::default() }
+        Version::new(stamp, origin, Content::Tombstone, VectorClock::from_iter([(origin, stamp)]))
     }
 
     #[test]

@@ -9,9 +9,7 @@ use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse, 
 use gossip_cdn_schema::time::parse_rfc3339;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
-use gossip_cdn_service::buckets::documents::MaxRetention;
 use gossip_cdn_service::buckets::versions::Reverted;
-use gossip_cdn_service::lifecycle::Lifecycle;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
@@ -144,26 +142,24 @@ pub(super) fn keep(config: &mut BucketConfig, text: &str) -> Result<(), Error> {
     if days.is_none() && text != "forever" {
         return Err(Error::Invalid("bad-settings", "keep_versions must be a number of days such as 30d, forever, or off.".to_owned()));
     }
-    let mut rules: Lifecycle = config.document().unwrap_or_default();
-    rules.keep_versions(days);
-    config.set_document(Some(&rules).filter(|rules| !rules.0.is_empty()));
+    config.lifecycle.keep_versions(days);
     config.versioning = Some(Versioning::Enabled);
     Ok(())
 }
 
 /// The value of that setting.
 pub(super) fn kept(config: &BucketConfig) -> String {
-    match config.document::<Lifecycle>().and_then(|rules| rules.kept_days()) {
+    match config.lifecycle.kept_days() {
         _ if !config.keeps_versions() => "off".to_owned(),
         Some(days) => format!("{days}d"),
         None => "forever".to_owned(),
     }
 }
 
-/// Parses the setting `max_retention`.
-pub(super) fn max_retention(text: &str) -> Result<Option<MaxRetention>, Error> {
+/// Parses the setting `max_retention` into days.
+pub(super) fn max_retention(text: &str) -> Result<Option<u16>, Error> {
     match days_in(text) {
-        Some(days) => Ok(Some(MaxRetention { days })),
+        Some(days) => Ok(Some(days)),
         None if text == "none" => Ok(None),
         None => Err(Error::Invalid("bad-settings", "max_retention must be a number of days such as 90d, or none.".to_owned())),
     }

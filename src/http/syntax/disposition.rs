@@ -145,8 +145,8 @@ const PAGES: [&str; 3] = ["application/xhtml+xml", "image/svg+xml", "text/html"]
 
 /// The `Content-Disposition` of a payload. The one that an object keeps cannot open what a browser has to save.
 pub(crate) fn of_payload(policy: ContentPolicy, payload: &Payload, save: bool) -> HeaderValue {
-    let Payload { media_type, file_name, object, .. } = payload;
-    let Some(object) = object else { return content_disposition(media_type, file_name.as_deref(), save) };
+    let media_type = &payload.media_type;
+    let Some(object) = payload.object() else { return content_disposition(media_type, payload.file_name(), save) };
     let is_page = !save && (policy == ContentPolicy::Site || policy == ContentPolicy::Sandbox && PAGES.contains(&&*essence(media_type)));
     let opens = is_page || !save && is_inline(media_type);
     let kept = object.headers.get("content-disposition").filter(|kept| opens || essence(kept) == "attachment");

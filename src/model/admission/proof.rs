@@ -19,10 +19,6 @@ use crate::version::Version;
 
 /// How often a node may replace its key. Every claim about it carries all its keys.
 pub const MAX_SUCCESSORS: usize = 16;
-/// The name of the signature in [`Version::more`].
-const SIGNATURE: &str = "signature";
-/// The name under which an ordered version says who has signed it.
-const COORDINATOR: &str = "coordinator";
 const CLAIMED: &[u8] = b"gossip-cdn: this node is at this address in this life";
 const SUCCEEDED: &[u8] = b"gossip-cdn: this key replaces the one that signs";
 const NODE_EXPELLED: &[u8] = b"gossip-cdn: this node is expelled from the network";
@@ -120,20 +116,16 @@ impl Credentials {
 
     /// Signs a version that this node writes.
     pub fn sign_version(&self, blob: BlobId, version: &mut Version) {
-        // A restored version brings the signature of its first write.
-        version.more.retain(|name, _| name != SIGNATURE && name != COORDINATOR);
-        if version.origin.is_history() {
-            version.more.insert(COORDINATOR.to_owned(), NodeId::from_public_key(&self.node.first.0).to_string());
-        }
-        let signature = self.key.sign(&written(self.node.network, blob, version));
-        version.more.insert(SIGNATURE.to_owned(), signature.to_string());
+        version.coordinator = version.origin.is_history().then(|| NodeId::from_public_key(&self.node.first.0));
+        version.signature = None;
+        version.signature = Some(Box::new(self.key.sign(&written(self.node.network, blob, version))));
     }
 }
 
 impl Version {
     /// The node whose signature it should have: its origin, or the coordinator that made it for a history.
     pub fn signer(&self) -> Option<NodeId> {
-        if self.origin.is_history() { self.more.get(COORDINATOR)?.parse().ok() } else { Some(self.origin) }
+        if self.origin.is_history() { self.coordinator } else { Some(self.origin) }
     }
 }
 
@@ -163,9 +155,9 @@ impl Member {
     /// Whether this member has signed that version of that blob, with any of its keys.
     pub fn has_written(&self, network: PublicKey, blob: BlobId, version: &Version) -> bool {
         let mut unsigned = version.clone();
-        let Some(signature) = unsigned.more.remove(SIGNATURE).and_then(|text| text.parse().ok()) else { return false };
+        let Some(signature) = unsigned.signature.take() else { return false };
         let said = written(network, blob, &unsigned);
-        version.signer() == Some(self.id) && self.keys().rev().any(|key| key.has_signed(&said, signature))
+        version.signer() == Some(self.id) && self.keys().rev().any(|key| key.has_signed(&said, *signature))
     }
 }
 

@@ -13,19 +13,19 @@ use serde::{Deserialize, Serialize};
 use super::Credentials;
 use crate::ids::{BlobId, NodeId, PublicKey};
 use crate::member::Member;
+use crate::record::json;
 use crate::signing::Signature;
 use crate::time::WallTime;
 use crate::version::{Content, Version};
 
-/// The name of the seal in [`Version::more`].
-const SEAL: &str = "seal";
 /// A seal cannot replace a version from outside its history that is this many milliseconds younger. That is an hour,
 /// which leaves room for wrong clocks.
 const MAX_AGE: u64 = 3_600_000;
 const REQUESTED: &str = "gossip-cdn 2026 this node asks the history for this content";
 
 /// A node's signature of a request for an ordered write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Seal {
     /// The node.
     pub writer: NodeId,
@@ -46,22 +46,6 @@ impl Credentials {
 }
 
 impl Seal {
-    /// The seal that a version keeps, unchecked.
-    pub fn of(version: &Version) -> Option<Self> {
-        let mut parts = version.more.get(SEAL)?.split(' ');
-        Some(Self {
-            writer: parts.next()?.parse().ok()?,
-            period: parts.next()?.parse().ok()?,
-            made: WallTime(parts.next()?.parse().ok()?),
-            signature: parts.next()?.parse().ok()?,
-        })
-    }
-
-    /// Adds it to a version that is not signed yet.
-    pub fn attach(self, version: &mut Version) {
-        version.more.insert(SEAL.to_owned(), format!("{} {} {} {}", self.writer, self.period, self.made.0, self.signature));
-    }
-
     /// Whether `writer` has made it for that content, with any of its keys.
     pub fn holds(&self, network: PublicKey, writer: &Member, history: NodeId, blob: BlobId, content: &Content) -> bool {
         let said = requested(network, history, (self.period, self.made), blob, content);
@@ -71,7 +55,7 @@ impl Seal {
     /// Whether its request to `history` was over when `held` was written, so that it must not replace that version.
     pub fn is_older_than(&self, history: NodeId, held: &Version) -> bool {
         if held.origin == history {
-            Self::of(held).is_some_and(|held| self.period.saturating_add(2) <= held.period)
+            held.seal.as_ref().is_some_and(|held| self.period.saturating_add(2) <= held.period)
         } else {
             held.origin.succeeds(history) || self.made.0.saturating_add(MAX_AGE) < held.stamp.wall().0
         }
@@ -86,6 +70,5 @@ fn requested(network: PublicKey, history: NodeId, (period, made): (u64, WallTime
         .update(&period.to_be_bytes())
         .update(&made.0.to_be_bytes())
         .update(blob.0.as_bytes());
-    // JSON can express all of its fields.
-    hasher.update(&serde_json::to_vec(content).unwrap_or_default()).finalize().into()
+    hasher.update(&json::to_bytes(content)).finalize().into()
 }

@@ -235,12 +235,11 @@ fn a_seal_outlasts_a_new_key_of_its_writer() {
 }
 
 #[test]
-fn a_version_keeps_its_seal_and_outdates_the_requests_of_two_periods_before() {
+fn a_sealed_version_outdates_the_requests_of_two_periods_before() {
     let seal =
         |period| joined(11, &invitation(1)).seal(node(50), (period, WallTime(0)), BlobId::random(OwnerId::FOUNDER, [1; 16]), &payload(1));
     let mut version = write(&Record::default(), node(50), 5, payload(1));
-    assert_eq!((Seal::of(&version), seal(0).is_older_than(version.origin, &version)), (None, false));
-    seal(5).attach(&mut version);
-    assert_eq!(Seal::of(&version), Some(seal(5)));
+    assert!(!seal(0).is_older_than(version.origin, &version));
+    version.seal = Some(Box::new(seal(5)));
     assert_eq!([3, 4, 5, u64::MAX].map(|period| seal(period).is_older_than(version.origin, &version)), [true, false, false, false]);
 }

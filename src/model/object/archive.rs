@@ -12,40 +12,56 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
 
 use super::Object;
-use super::lock::{LEGAL_HOLD, RETENTION};
 use crate::ids::{BlobId, ContentHash, NameError};
 use crate::owner::OwnerId;
 use crate::planted::{Bug, is_planted};
 use crate::record::Record;
 use crate::stamp::Stamp;
 use crate::text_serde;
-use crate::version::{Payload, Version};
+use crate::version::{Content, Payload, Version};
 
-/// The entry of a bucket's settings that has its [`Versioning`].
-pub const VERSIONING: &str = "versioning";
-/// In [`Object::system_metadata`]: the stamp of the upload, if that may differ from the stamp of the record.
-pub const WRITTEN: &str = "written";
-/// In [`Object::system_metadata`]: [`WRITTEN`] is also the id of the version. Otherwise it is the null version.
-pub const HAS_ID: &str = "has-id";
-/// In [`Object::system_metadata`]: the object is archived.
-pub const ARCHIVED: &str = "archived";
-/// In [`Object::system_metadata`]: the archived object is a delete marker.
-pub const MARKER: &str = "marker";
-/// In [`Version::more`] of a key: every version that was written since this stamp is archived when it is replaced.
-pub const ARCHIVED_SINCE: &str = "archived-since";
-/// In [`Version::more`] of an archived object: the GUID of its key, and the stamp of that key's record at the time.
-pub const ARCHIVE_OF: &str = "archive-of";
-
-/// Whether a bucket keeps versions. A bucket that has once done so can only be suspended, as in S3.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Whether a bucket keeps versions. A bucket that has once done so can only be suspended, as in S3. The state that
+/// keeps more is the greater one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Versioning {
-    /// Every write adds a version with an id of its own.
-    Enabled,
     /// Every write replaces the null version. Other versions stay.
     Suspended,
+    /// Every write adds a version with an id of its own.
+    Enabled,
+}
+
+/// A delete among the versions of a key. It is always archived.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteMarker {
+    /// The name of its bucket.
+    pub bucket: String,
+    /// Its key.
+    pub key: String,
+    /// The stamp of the delete.
+    pub written: Stamp,
+    /// Whether that stamp is also its id. Otherwise it is the null version.
+    pub has_id: bool,
+}
+
+/// Connects the record of a key and its archived records, so that a store knows when it may release bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum ArchiveLink {
+    /// In the record of a key: every version that was written since this stamp is archived when it is replaced.
+    Since(Stamp),
+    /// In an archived record.
+    Of {
+        /// The GUID of its key.
+        key: BlobId,
+        /// The stamp of that key's record at the time.
+        stamp: Stamp,
+    },
 }
 
 /// The id of a version of an object: `null`, or 16 hexadecimal digits.
@@ -58,7 +74,7 @@ pub enum ObjectVersionId {
 }
 
 impl Versioning {
-    /// Its name in S3, and in the settings of a bucket.
+    /// Its name in S3.
     pub fn name(self) -> &'static str {
         match self {
             Self::Enabled => "Enabled",
@@ -69,12 +85,6 @@ impl Versioning {
     /// The state of that name.
     pub fn named(name: &str) -> Option<Self> {
         [Self::Enabled, Self::Suspended].into_iter().find(|state| state.name() == name)
-    }
-
-    /// The state in a record of a bucket's settings. Among concurrent versions, the one that keeps more applies.
-    pub fn of(settings: &Record) -> Option<Self> {
-        let states = settings.payloads().filter_map(|payload| Self::named(payload.object.as_ref()?.system_metadata.get(VERSIONING)?));
-        states.min_by_key(|state| *state == Self::Suspended).filter(|_| settings.winning_hash().is_some())
     }
 }
 
@@ -98,27 +108,21 @@ text_serde!(ObjectVersionId);
 impl Object {
     /// The id of this version.
     pub fn version_id(&self) -> ObjectVersionId {
-        self.written().filter(|_| self.system_metadata.contains_key(HAS_ID)).map_or(ObjectVersionId::Null, ObjectVersionId::Stamp)
-    }
-
-    /// When it was uploaded, unless the stamp of its record tells that.
-    pub fn written(&self) -> Option<Stamp> {
-        self.system_metadata.get(WRITTEN)?.parse().ok()
-    }
-
-    /// Whether it is an earlier version of its key, or a delete marker.
-    pub fn is_archived(&self) -> bool {
-        self.system_metadata.contains_key(ARCHIVED)
-    }
-
-    /// Whether it is a delete marker.
-    pub fn is_marker(&self) -> bool {
-        self.system_metadata.contains_key(MARKER)
+        self.written.filter(|_| self.has_id).map_or(ObjectVersionId::Null, ObjectVersionId::Stamp)
     }
 
     /// Removes what makes it a particular version, so that it can describe a new one.
     pub fn forget_version(&mut self) {
-        self.system_metadata.retain(|name, _| ![WRITTEN, HAS_ID, ARCHIVED, MARKER].contains(&name.as_str()));
+        self.written = None;
+        self.has_id = false;
+        self.is_archived = false;
+    }
+}
+
+impl DeleteMarker {
+    /// Its id.
+    pub fn version_id(&self) -> ObjectVersionId {
+        if self.has_id { ObjectVersionId::Stamp(self.written) } else { ObjectVersionId::Null }
     }
 }
 
@@ -127,23 +131,27 @@ impl Payload {
     #[must_use]
     pub fn as_new_version(&self) -> Self {
         let mut payload = self.clone();
-        if let Some(object) = payload.object.as_mut().map(Arc::make_mut) {
+        if let Some(object) = payload.object_mut() {
             object.forget_version();
-            object.system_metadata.retain(|name, _| name != RETENTION && name != LEGAL_HOLD);
+            object.retention = None;
+            object.legal_hold = None;
         }
         payload
     }
 }
 
 impl Version {
-    /// Its object, if it has one.
-    pub fn object(&self) -> Option<&Object> {
-        self.content.payload()?.object.as_deref()
-    }
-
     /// When its content was uploaded. A change of an object's tags or lock does not count.
     pub fn written(&self) -> Stamp {
-        self.object().and_then(Object::written).unwrap_or(self.stamp)
+        if let Content::DeleteMarker(marker) = &self.content {
+            return marker.written;
+        }
+        self.object().and_then(|object| object.written).unwrap_or(self.stamp)
+    }
+
+    /// See [`ArchiveLink::Since`].
+    pub fn archived_since(&self) -> Option<Stamp> {
+        if let Some(ArchiveLink::Since(stamp)) = self.archive { Some(stamp) } else { None }
     }
 }
 
@@ -158,7 +166,7 @@ impl BlobId {
 /// `key` has replaced. The store must wait unless that record [`has_caught_up`].
 pub fn awaited(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
     let (object, winner) = (covered.object()?, new.winner()?);
-    let since: Stamp = winner.more.get(ARCHIVED_SINCE)?.parse().ok()?;
+    let since = winner.archived_since()?;
     let is_replaced = since <= covered.written() && winner.written() != covered.written() && !is_planted(Bug::ArchiveNotAwaited);
     is_replaced.then_some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
 }
@@ -170,8 +178,7 @@ pub fn has_caught_up(archived: &Record, covered: &Version) -> bool {
 
 /// The key of an archived record, and the stamp of the key's record when the archived one was written.
 pub fn key_of(archived: &Record) -> Option<(BlobId, Stamp)> {
-    let (key, stamp) = archived.winner()?.more.get(ARCHIVE_OF)?.split_once(' ')?;
-    Some((key.parse().ok()?, stamp.parse().ok()?))
+    if let Some(ArchiveLink::Of { key, stamp }) = archived.winner()?.archive { Some((key, stamp)) } else { None }
 }
 
 /// Stands for an [`awaited`] record where a store lists the payloads that it waits for.

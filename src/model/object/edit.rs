@@ -1,17 +1,18 @@
 //! Edits: the writes of an object that bring no bytes, and whose result depends on the versions of its key.
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
-use super::archive::{ObjectVersionId, WRITTEN};
-use super::lock::{Clearance, RETENTION};
+use super::archive::ObjectVersionId;
+use super::lock::{Clearance, Retention};
+use super::{Acl, Tags};
 use crate::condition::Rejection;
 use crate::planted::{Bug, is_planted};
+use crate::record::json;
 use crate::version::{Payload, Version};
 
 /// A change of the versions of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Edit {
     /// The name of the bucket.
     pub bucket: String,
@@ -25,7 +26,7 @@ pub struct Edit {
 
 /// What an [`Edit`] does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {
     /// Adds a delete marker, even if the key is deleted already.
     Mark,
@@ -33,40 +34,52 @@ pub enum Action {
     Destroy(ObjectVersionId),
     /// Adds a version with the content of that one.
     Revert(ObjectVersionId),
-    /// Sets or removes an entry of the system metadata, such as the tags.
+    /// Changes one field of a version.
     Annotate {
         /// The version; `None` for the current one.
         version: Option<ObjectVersionId>,
-        /// The name of the entry.
-        name: String,
-        /// Its new value.
-        value: Option<String>,
+        /// The field and its new value.
+        annotation: Annotation,
     },
+}
+
+/// The fields of an object that can change after its upload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Annotation {
+    /// Sets the ACL.
+    Acl(Acl),
+    /// Replaces all tags.
+    Tags(Tags),
+    /// Sets or removes the retention.
+    Retention(Option<Retention>),
+    /// Turns the legal hold on or off.
+    LegalHold(bool),
 }
 
 impl Edit {
     /// The payload of `version` after this edit, which must be an annotation.
     pub fn annotated(&self, version: &Version) -> Result<Payload, Rejection> {
-        let (Action::Annotate { name, value, .. }, Some(payload)) = (&self.action, version.content.payload()) else {
-            return Err(Rejection::NoSuchVersion);
-        };
-        let mut payload = payload.clone();
-        let object = payload.object.as_mut().filter(|object| !object.is_marker()).map(Arc::make_mut).ok_or(Rejection::NoSuchVersion)?;
-        let new = value.as_deref().and_then(|text| text.parse().ok());
-        if name == RETENTION && object.retention().is_some_and(|old| !old.may_become(new, self.clearance)) && !is_planted(Bug::LockIgnored)
-        {
-            return Err(Rejection::Locked);
+        let Action::Annotate { annotation, .. } = &self.action else { return Err(Rejection::NoSuchVersion) };
+        let mut payload = version.content.payload().ok_or(Rejection::NoSuchVersion)?.clone();
+        let object = payload.object_mut().ok_or(Rejection::NoSuchVersion)?;
+        match annotation {
+            Annotation::Acl(acl) => object.acl = Some(*acl),
+            Annotation::Tags(tags) => object.tags = tags.clone(),
+            Annotation::Retention(new) => {
+                if object.retention.is_some_and(|old| !old.may_become(*new, self.clearance)) && !is_planted(Bug::LockIgnored) {
+                    return Err(Rejection::Locked);
+                }
+                object.retention = *new;
+            }
+            Annotation::LegalHold(is_on) => object.legal_hold = Some(*is_on),
         }
-        object.system_metadata.remove(name);
-        object.system_metadata.extend(value.clone().map(|value| (name.clone(), value)));
-        object.system_metadata.insert(WRITTEN.to_owned(), version.written().to_string());
+        object.written = Some(version.written());
         Ok(payload)
     }
 
     /// About how many bytes of JSON it takes; never too few.
     pub fn weight(&self) -> usize {
-        let entry =
-            if let Action::Annotate { name, value, .. } = &self.action { name.len() + value.as_ref().map_or(0, String::len) } else { 0 };
-        256 + 6 * (self.bucket.len() + self.key.len() + entry)
+        256 + json::size(self)
     }
 }

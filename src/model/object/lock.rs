@@ -3,26 +3,16 @@
 //! A lock is stored with its version, and the coordinator checks it in one step with the removal. No right lifts a
 //! retention in compliance mode.
 
-use std::fmt;
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
 
 use super::Object;
-use crate::record::Record;
 use crate::time::WallTime;
 
-/// In [`Object::system_metadata`]: the [`Retention`].
-pub const RETENTION: &str = "retention";
-/// In [`Object::system_metadata`]: `ON` while the version has a legal hold.
-pub const LEGAL_HOLD: &str = "legal-hold";
-/// The entry of a bucket's settings that has its [`LockSettings`], as JSON.
-pub const LOCK: &str = "lock";
 /// The milliseconds of a day.
 pub const DAY: u64 = 86_400_000;
 
 /// Who may end a retention early.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum LockMode {
     /// An administrator who asks for that.
@@ -32,7 +22,8 @@ pub enum LockMode {
 }
 
 /// For how long a version must be kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Retention {
     /// Who may end it early.
     pub mode: LockMode,
@@ -41,14 +32,31 @@ pub struct Retention {
 }
 
 /// The settings of a bucket that allows locks.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct LockSettings {
-    /// The mode of the retention that new versions get, unless they bring their own.
-    pub mode: Option<LockMode>,
-    /// The length of that retention, in days,
-    pub days: Option<u16>,
-    /// or in years of 365 days.
-    pub years: Option<u16>,
+    /// The retention that new versions get, unless they bring their own.
+    pub default_retention: Option<DefaultRetention>,
+}
+
+/// A retention that begins when a version is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DefaultRetention {
+    /// Who may end it early.
+    pub mode: LockMode,
+    /// How long it lasts.
+    pub period: Period,
+}
+
+/// The length of a retention, in the unit that the client chose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Period {
+    /// So many days.
+    Days(u16),
+    /// So many years of 365 days.
+    Years(u16),
 }
 
 /// What a client brings against a lock.
@@ -86,44 +94,28 @@ impl Retention {
     }
 }
 
-impl fmt::Display for Retention {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.mode.name(), self.until.0)
-    }
-}
-
-impl FromStr for Retention {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        let (mode, until) = text.split_once(' ').ok_or(())?;
-        Ok(Self { mode: LockMode::named(mode).ok_or(())?, until: WallTime(until.parse().map_err(drop)?) })
+impl Period {
+    /// Its length in days.
+    pub fn days(self) -> u64 {
+        match self {
+            Self::Days(days) => u64::from(days),
+            Self::Years(years) => 365 * u64::from(years),
+        }
     }
 }
 
 impl LockSettings {
-    /// The settings in a record of a bucket's settings; `None` if the bucket allows no locks.
-    pub fn of(settings: &Record) -> Option<Self> {
-        settings.payloads().find_map(|payload| serde_json::from_str(payload.object.as_ref()?.system_metadata.get(LOCK)?).ok())
-    }
-
     /// The default retention of a version that is written at that time.
     pub fn retention(self, written: WallTime) -> Option<Retention> {
-        let days = self.days.map(u64::from).or(self.years.map(|years| 365 * u64::from(years)))?;
-        Some(Retention { mode: self.mode?, until: WallTime(written.0.saturating_add(days * DAY)) })
+        let DefaultRetention { mode, period } = self.default_retention?;
+        Some(Retention { mode, until: WallTime(written.0.saturating_add(period.days() * DAY)) })
     }
 }
 
 impl Object {
-    /// Its retention, even if that has ended.
-    pub fn retention(&self) -> Option<Retention> {
-        self.system_metadata.get(RETENTION)?.parse().ok()
-    }
-
     /// Whether a lock forbids its removal.
     pub fn is_locked(&self, clearance: Clearance) -> bool {
-        self.system_metadata.get(LEGAL_HOLD).is_some_and(|status| status == "ON")
-            || self.retention().is_some_and(|retention| retention.binds(clearance))
+        self.legal_hold == Some(true) || self.retention.is_some_and(|retention| retention.binds(clearance))
     }
 }
 
@@ -145,7 +137,7 @@ mod tests {
             (governance, None, at(0, false), false),
             (governance, None, at(0, true), true),
         ] {
-            assert_eq!(old.may_become(new, clearance), is_allowed, "{old} to {new:?} with {clearance:?}");
+            assert_eq!(old.may_become(new, clearance), is_allowed, "{old:?} to {new:?} with {clearance:?}");
         }
     }
 }

@@ -7,7 +7,6 @@ use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::layout::NoPlace;
 use crate::model::object::ObjectError;
-use crate::model::time::WallTime;
 use crate::model::version::{Payload, VersionId};
 
 /// A write. The log orders it if its bucket is strong, if it changes a bucket's settings, or if its condition asks for
@@ -23,26 +22,28 @@ pub struct Write {
     /// The client's name for an ordered write. All attempts with the same name, blob and bytes get one answer at any
     /// node, even a rejection, and write at most once. To try again after a rejection, use another name.
     pub name: Option<String>,
-    /// The blob's bucket, if the request names it and the change has no payload that does.
+    /// The blob's bucket, if the request names it and the change does not.
     pub bucket: Option<String>,
     /// On how many nodes it must be durable before the reply; at least 1, this one.
     pub copies: usize,
     /// How long to wait for the others.
     pub timeout: Duration,
-    /// When the new version of a blob outside buckets is to be deleted.
-    pub expires: Option<WallTime>,
 }
 
 impl Write {
     /// A write without a condition or a name, which waits for no more copies than its bucket demands.
     pub fn new(blob: Option<BlobId>, change: Change) -> Self {
-        Self { blob, change, condition: Condition::default(), name: None, bucket: None, copies: 1, timeout: Duration::ZERO, expires: None }
+        Self { blob, change, condition: Condition::default(), name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
     }
 
     /// The name of the blob's bucket, if the write tells it.
     pub fn bucket(&self) -> Option<&str> {
-        let object = if let Change::Put(payload) = &self.change { payload.object.as_deref() } else { None };
-        object.map(|object| object.bucket.as_str()).or(self.bucket.as_deref())
+        let named = match &self.change {
+            Change::Put(payload) => payload.object().map(|object| object.bucket.as_str()),
+            Change::Configure(settings) => Some(settings.name.as_str()),
+            Change::Delete | Change::Restore(_) | Change::Edit(_) => None,
+        };
+        named.or(self.bucket.as_deref())
     }
 }
 
@@ -53,7 +54,7 @@ pub struct Written {
     pub blob: BlobId,
     /// The version made. Its origin is a history if the write was ordered.
     pub version: VersionId,
-    /// Its payload; `None` if the write was a delete.
+    /// Its payload; `None` unless a blob or an object was written.
     pub payload: Option<Payload>,
     /// Whether a live winner was replaced.
     pub replaced: bool,

@@ -107,7 +107,7 @@ mod tests {
     fn record(origin: u8, stamp: u64, seen: &[(u8, u64)]) -> Record {
         let clock: VectorClock = seen.iter().map(|(n, stamp)| (id(*n), Stamp(*stamp))).chain([(id(origin), Stamp(stamp))]).collect();
         let mut record = Record::default();
-        record.insert(Version { stamp: Stamp(stamp), origin: id(origin), content: Content::Tombstone, clock, more: Default::default() });
+        record.insert(Version::new(Stamp(stamp), id(origin), Content::Tombstone, clock));
         record
     }
 

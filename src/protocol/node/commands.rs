@@ -21,7 +21,6 @@ impl<S: Store> Node<S> {
         match command {
             Command::Write(mut write) => {
                 if let Change::Put(payload) = &write.change
-                    && !payload.is_settings()
                     && let Some(why) = self.lack_of_place(payload.size)
                 {
                     out.push(Output::Reply(call, Reply::Write(Err(WriteError::NoPlace(why)))));
@@ -79,7 +78,8 @@ impl<S: Store> Node<S> {
             Ok(version) => version,
             Err(error) => return Ok(Err(error)),
         };
-        let (payload, replaced) = (version.content.payload().cloned(), before.winning_hash().is_some());
+        let payload = version.content.payload().cloned();
+        let replaced = before.is_live();
         let written = Written { blob, version: version.id(), payload, replaced, is_repeat: false, copies: 1 };
         let mut record = before.clone();
         let changed = record.insert(version);
@@ -107,11 +107,9 @@ impl<S: Store> Node<S> {
         Ok(new_content(&self.records, key, &write.change, before)?.and_then(|content| {
             write.condition.judge(key.blob, before, &content)?;
             let mut version = new_version(&mut self.clock, now, content, before, me)?;
-            version.expire_at(write.expires);
             if let Change::Restore(source) = write.change {
                 // The fields of later releases belong to the content.
                 version.more = before.version(source).map(|source| source.more.clone()).unwrap_or_default();
-                version.compare_seconds(before.versions());
             }
             self.credentials.iter().for_each(|credentials| credentials.sign_version(key.blob, &mut version));
             Ok(version)

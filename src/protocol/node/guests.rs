@@ -53,7 +53,7 @@ impl<S: Store> Node<S> {
         let may_replace = |held: &Version| version.dominates(held) || !held.origin.succeeds(version.origin);
         let is_fresh = |seal: &Seal| !ours.versions().iter().any(|held| may_replace(held) && seal.is_older_than(version.origin, held));
         let is_sealed =
-            || Seal::of(version).is_some_and(|seal| is_fresh(&seal) && self.seal_holds(&seal, version.origin, blob, &version.content));
+            || version.seal.as_ref().is_some_and(|seal| is_fresh(seal) && self.seal_holds(seal, version.origin, blob, &version.content));
         let is_entitled =
             if version.origin.is_history() { signer.may_vote() && (may || is_sealed() || is_planted(Bug::SealUnchecked)) } else { may };
         let is_genuine = is_entitled && (signer.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked));

@@ -302,8 +302,7 @@ fn undecided_versions(survivors: &BTreeMap<NodeId, Frozen>) -> Vec<RecordEntry> 
     let mut records: BTreeMap<BlobId, Record> = BTreeMap::new();
     for (outcome, version) in batches.values().filter_map(|accepted| accepted.batch.outcomes()).flat_map(|outcomes| outcomes.versions()) {
         // An archived version takes over bytes that its key has held.
-        let is_archived = version.object().is_some_and(|object| object.is_archived());
-        if is_archived || version.content.payload().is_none_or(|payload| payload.is_settings() || pinned.contains(&payload.hash)) {
+        if version.content.is_archived() || version.content.payload().is_none_or(|payload| pinned.contains(&payload.hash)) {
             records.entry(outcome.request.blob).or_default().insert(version.clone());
         }
     }

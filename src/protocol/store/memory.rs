@@ -125,8 +125,8 @@ impl Store for MemoryStore {
 
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
         let is_in = |key: &RecordKey, record: &Record| {
-            let object = record.winner().and_then(|winner| winner.content.payload()?.object.as_deref());
-            key.blob.owner() == Some(owner) && object.is_some_and(|object| object.bucket == bucket && !object.key.is_empty())
+            let place = record.winner().and_then(|winner| winner.content.place());
+            key.blob.owner() == Some(owner) && place.is_some_and(|(name, key)| name == bucket && !key.is_empty())
         };
         Ok(self.rows.borrow().iter().any(|(key, (_, record))| is_in(key, record)))
     }

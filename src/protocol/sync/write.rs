@@ -69,7 +69,7 @@ pub(crate) fn new_version(
         return Err(Rejection::StampsExhausted);
     }
     clock.include(origin, stamp);
-    let mut version = Version { stamp, origin, content, clock, more: Default::default() };
+    let mut version = Version::new(stamp, origin, content, clock);
     version.compare_seconds(before.versions());
     if version_size(&version) + HEADROOM > MAX_BYTES { Err(Rejection::HistoryTooLong) } else { Ok(version) }
 }

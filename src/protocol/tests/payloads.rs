@@ -44,17 +44,10 @@ fn bereft() -> MemoryStore {
     let store = MemoryStore::with_missing((0..MISSING).map(|n| Missing { hash: hash(n), size: 1, key: key(n) }).collect());
     let (origin, stamp) = (member(2).id, Stamp(1));
     for n in 0..MISSING {
-        let payload = Payload {
-            hash: hash(n),
-            sha256: Sha256Digest([0; 32]),
-            size: 1,
-            media_type: "text/plain".into(),
-            file_name: None,
-            object: None,
-            is_public: false,
-        };
+        let payload =
+            Payload { hash: hash(n), sha256: Sha256Digest([0; 32]), size: 1, media_type: "text/plain".into(), kind: Default::default() };
         let clock = VectorClock::from_iter([(origin, stamp)]);
-        let version = Version { stamp, origin, content: Content::Payload(payload), clock, more: Default::default() };
+        let version = Version::new(stamp, origin, Content::Payload(payload), clock);
         store.put(key(n), StateHash(n), Record::from(vec![version]));
     }
     store

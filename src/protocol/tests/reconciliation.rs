@@ -25,7 +25,7 @@ fn record(stamp: u64) -> Record {
     let (origin, stamp) = (NodeId::from_public_key(&[9; 32]), Stamp(stamp));
     let mut clock = VectorClock::default();
     clock.include(origin, stamp);
-    Record::from(vec![Version { stamp, origin, content: Content::Tombstone, clock, more: Default::default() }])
+    Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])
 }
 
 /// Puts records of those numbers into a store, last written at that stamp.

@@ -53,9 +53,6 @@ pub struct WriteRequest {
     /// The change, if it is an edit. The content is a tombstone then, and has no meaning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edit: Option<Box<Edit>>,
-    /// When the new version is to be deleted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expires: Option<WallTime>,
 }
 
 fn is_unconditional(condition: &Condition) -> bool {

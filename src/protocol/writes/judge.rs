@@ -14,18 +14,17 @@ mod versioning;
 use std::collections::BTreeMap;
 
 use self::versioning::{Stop, Versions};
-use super::consistency::incarnation;
 use super::queue::{Queue, Queued};
 use super::{Context, may_write};
 use crate::history::ordered::{BATCH_BUDGET, MAX_BATCH};
 use crate::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
+use crate::model::bucket::BucketSettings;
 use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, NodeId};
-use crate::model::object::Object;
-use crate::model::object::archive::{self, Versioning};
 use crate::model::object::edit::Action;
+use crate::model::object::{archive, check_place};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::version::{Content, Version};
@@ -137,7 +136,8 @@ impl Judge {
             cx.credentials.iter().for_each(|credentials| credentials.sign_version(*blob, version));
             self.unmerged.extend((!is_planted(Bug::BatchUnseen)).then(|| (*blob, version.clone())));
         }
-        let (own, replaced) = (made.remove(&request.id.blob), before.winning_hash().is_some());
+        let own = made.remove(&request.id.blob);
+        let replaced = before.is_live();
         let written = |version| Verdict::Written { version: Box::new(version), replaced };
         let verdict = own.map(written).or_else(|| Some(Verdict::Repeated { version: made.values().next()?.id(), replaced }));
         let outcome =
@@ -154,23 +154,24 @@ impl Judge {
         before: &Record,
     ) -> Result<BTreeMap<BlobId, Version>, Stop> {
         self.check_bucket(cx, request)??;
-        let (blob, new) = (request.id.blob, request.content.payload().and_then(|payload| payload.object.as_deref()));
-        if archive::key_of(before).is_some() || new.is_some_and(Object::is_archived) {
+        let blob = request.id.blob;
+        if archive::key_of(before).is_some() || request.content.is_archived() {
             return Err(Rejection::Archived.into());
         }
         // A delete by GUID names no bucket, but the version that it replaces does.
-        let named = new.or(before.winner().and_then(Version::object)).map(|object| (&object.bucket, &object.key));
-        let named = request.edit.as_ref().map(|edit| (&edit.bucket, &edit.key)).or(named).filter(|(_, key)| !key.is_empty());
+        let named = request.content.place().or_else(|| before.winner()?.content.place());
+        let named =
+            request.edit.as_ref().map(|edit| (edit.bucket.as_str(), edit.key.as_str())).or(named).filter(|(_, key)| !key.is_empty());
         if let Some(((bucket, key), owner)) = named.zip(blob.owner()) {
             let settings = self.settings(cx, request, request.bucket.unwrap_or_else(|| BlobId::of_key(owner, bucket, "")))?;
-            if request.edit.is_some() || Versioning::of(&settings).is_some() {
-                let name = Object::new(bucket, key);
-                if name.id(owner) != blob || name.validate().is_err() {
+            let config = settings.map(|settings| settings.config).unwrap_or_default();
+            if request.edit.is_some() || config.versioning.is_some() {
+                if BlobId::of_key(owner, bucket, key) != blob || check_place(bucket, key).is_err() {
                     return Err(Rejection::Unknown.into());
                 } else if !may_write(cx.members.me(), blob) {
                     return Err(Rejection::GuestCoordinates.into());
                 }
-                return Versions { judge: self, cx, request, owner, name, settings, before, made: BTreeMap::new() }.judge();
+                return Versions { judge: self, cx, request, owner, bucket, key, config, before, made: BTreeMap::new() }.judge();
             }
         } else if request.edit.is_some() {
             return Err(Rejection::Unknown.into());
@@ -178,8 +179,7 @@ impl Judge {
         request.condition.judge(blob, before, &request.content)?;
         versioning::check_replaceable(request, before)?;
         let mut version = self.new_version(cx, request.content.clone(), before)?;
-        version.expire_at(request.expires);
-        request.seal.into_iter().filter(|_| cx.credentials.is_some()).for_each(|seal| seal.attach(&mut version));
+        version.seal = request.seal.filter(|_| cx.credentials.is_some()).map(Box::new);
         Ok([(blob, version)].into())
     }
 
@@ -190,21 +190,25 @@ impl Judge {
         record
     }
 
-    /// The latest record of a bucket's settings.
-    fn settings(&mut self, cx: &Context<'_, impl Store>, request: &WriteRequest, blob: BlobId) -> Result<Record, StoreError> {
+    /// The latest settings of a bucket; `None` if it has none.
+    fn settings(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        request: &WriteRequest,
+        blob: BlobId,
+    ) -> Result<Option<BucketSettings>, StoreError> {
         let stored = match self.settings.take() {
             Some((last, record)) if last == blob => record,
             Some(_) | None => cx.records.record(cx.records.key(blob))?,
         };
         self.settings = Some((blob, stored.clone()));
-        Ok(self.latest(request, blob, stored))
+        Ok(BucketSettings::of(&self.latest(request, blob, stored)))
     }
 
     /// Checks what does not depend on the blob's own record.
     fn check_bucket(&mut self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> Result<Result<(), Rejection>, StoreError> {
         if let Some(settings) = request.bucket.filter(|_| !is_planted(Bug::PutIntoRemovedBucket))
-            && let settings = self.settings(cx, request, settings)?
-            && (settings.winning_hash().is_none() || !request.condition.fits_bucket(incarnation(&settings)))
+            && !self.settings(cx, request, settings)?.is_some_and(|settings| request.condition.fits_bucket(settings.incarnation))
         {
             return Ok(Err(Rejection::NoBucket));
         }
@@ -214,7 +218,7 @@ impl Judge {
             return Ok(Err(Rejection::BucketNotEmpty));
         }
         // The rest of the disks is left to deletes and to settings.
-        let adds = request.content.payload().is_some_and(|payload| !payload.is_settings());
+        let adds = request.content.payload().is_some();
         Ok(if adds && self.is_majority_full { Err(Rejection::NoRoom) } else { Ok(()) })
     }
 

@@ -105,9 +105,9 @@ pub(super) struct Origin {
 }
 
 impl Client {
-    /// The payload that needs a pin. Settings have no bytes, and must be writable when the disks are full.
+    /// The payload that needs a pin. The settings of a bucket have none, so they are writable when the disks are full.
     fn bytes(&self) -> Option<&Payload> {
-        self.request.content.payload().filter(|payload| !payload.is_settings())
+        self.request.content.payload()
     }
 
     fn is_large(&self) -> bool {
@@ -168,7 +168,6 @@ impl Origin {
             condition.0.insert(0, Precondition::HasVersion(version));
         }
         let edit = if let Change::Edit(edit) = &write.change { Some(edit.clone()) } else { None };
-        condition.0.extend(edit.is_some().then_some(Precondition::KnowsEdits));
         let content = match (new_content(cx.records, key, &write.change, &before)?, cx.history.tail().outcome_of(id)) {
             _ if edit.is_some() => Content::Tombstone,
             (Ok(content), _) => content,
@@ -178,18 +177,7 @@ impl Origin {
             }
             (Err(error), _) => return Ok(Err(error)),
         };
-        let request = WriteRequest {
-            id,
-            origin: cx.me(),
-            period: 0,
-            content,
-            condition,
-            bucket,
-            seen: vec![],
-            seal: None,
-            edit,
-            expires: write.expires,
-        };
+        let request = WriteRequest { id, origin: cx.me(), period: 0, content, condition, bucket, seen: vec![], seal: None, edit };
         let extension = second_node::extension(&request.content);
         let (copies, until, attempts) = ((write.copies, write.timeout), cx.now.instant + TIMEOUT, BTreeMap::new());
         let client = Client { request, copies, stage: Stage::Waiting, until, extension, has_left: false, attempts };

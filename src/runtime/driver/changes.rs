@@ -27,7 +27,7 @@ impl Changes {
         }
         let change = |change: &gossip_cdn_protocol::io::RecordChange| {
             let winner = change.record.winner()?;
-            let (id, version, deleted) = (change.key.blob.to_string(), winner.id().to_string(), winner.content.payload().is_none());
+            let (id, version, deleted) = (change.key.blob.to_string(), winner.id().to_string(), winner.content.is_tombstone());
             Some(EventData::Record { id, version, deleted, versions: change.record.versions().len() })
         };
         persist.records.iter().filter_map(change).collect()

@@ -2,15 +2,15 @@
 //!
 //! There is one owner, so an ACL says only whether everybody may read. Any other grant is refused.
 
-use gossip_cdn_protocol::model::object::edit::Action;
+use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
+use gossip_cdn_protocol::model::object::Acl;
+use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_service::auth::{Denial, Resource, is_public};
 use gossip_cdn_service::buckets::BucketConfig;
-use gossip_cdn_service::buckets::documents::PublicAccessBlock;
-use gossip_cdn_service::objects::{ACL, PRIVATE, PUBLIC_READ};
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error, missing};
-use crate::read::find;
+use crate::read::find_object;
 use crate::versions::version_id;
 use crate::{Answer, Call};
 
@@ -21,11 +21,11 @@ impl Call {
     pub(crate) fn wants_public(&self, config: &BucketConfig) -> Result<Option<bool>, ApiError> {
         match self.wish("x-amz-acl") {
             None | Some("" | "bucket-owner-full-control" | "bucket-owner-read") => Ok(None),
-            Some(PRIVATE) => Ok(Some(false)),
-            Some(PUBLIC_READ | "public-read-write" | "authenticated-read") if config.access_block().block_acls => {
+            Some("private") => Ok(Some(false)),
+            Some("public-read" | "public-read-write" | "authenticated-read") if config.access_block().block_acls => {
                 Err(Denial::PublicAccessBlocked.into())
             }
-            Some(PUBLIC_READ) => Ok(Some(true)),
+            Some("public-read") => Ok(Some(true)),
             Some("public-read-write" | "authenticated-read" | "aws-exec-read" | "log-delivery-write") => Err(unsupported()),
             Some(other) => Err(api_error!(InvalidArgument, "{other:?} is not a canned ACL. Use private or public-read.")),
         }
@@ -60,9 +60,9 @@ impl Call {
     }
 }
 
-/// The entry of an object's system metadata that makes it public or private.
-pub(crate) fn acl_entry(is_public: bool) -> String {
-    if is_public { PUBLIC_READ } else { PRIVATE }.to_owned()
+/// The ACL that makes an object public or private.
+pub(crate) fn object_acl(is_public: bool) -> Acl {
+    if is_public { Acl::PublicRead } else { Acl::Private }
 }
 
 fn unsupported() -> ApiError {
@@ -87,7 +87,7 @@ pub(crate) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -
 }
 
 pub(crate) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
-    let object = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?.payload.object.unwrap_or_default();
+    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let grants = call.grants(is_public(&call.bucket(&input.bucket).await?.config, &object));
     Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner: Some(call.owner()), request_charged: None }))
 }
@@ -95,28 +95,27 @@ pub(crate) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -
 pub(crate) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
     call.service.barriers.before_read(call.freshness(), Resource::Bucket(&input.bucket)).await?;
     let bucket = call.bucket(&input.bucket).await?;
-    let value = call.sets_public(&bucket.config, input.access_control_policy)?.map(acl_entry);
+    let acl = call.sets_public(&bucket.config, input.access_control_policy)?.map(object_acl);
     let version = version_id(&input.key, input.version_id.as_deref())?;
-    let current =
-        call.service.buckets.object(&input.bucket, &input.key)?.and_then(|(_, payload)| payload.object).map(|object| object.version_id());
+    let current = call.service.buckets.object(&input.bucket, &input.key)?.and_then(|(_, payload)| Some(payload.object()?.version_id()));
     if current.is_none() && version.is_none() {
         return Err(ApiError::no_key());
     }
-    if version.is_some() && version != current && value.as_deref() == Some(PUBLIC_READ) {
+    if version.is_some() && version != current && acl == Some(Acl::PublicRead) {
         return Err(api_error!(NotImplemented, "An earlier version cannot be public. Copy it to a key of its own."));
     }
-    if value.is_none() {
+    let Some(acl) = acl else {
         // The bucket's owner has full control of every object anyway.
         call.wish("x-amz-acl").ok_or_else(|| api_error!(InvalidRequest, "The request needs a canned ACL or a list of grants."))?;
         return Ok(S3Response::new(Default::default()));
-    }
-    call.audit(format!("public={}", value.as_deref() == Some(PUBLIC_READ)));
-    let action = Action::Annotate { version, name: ACL.to_owned(), value };
+    };
+    call.audit(format!("public={}", acl == Acl::PublicRead));
+    let action = Action::Annotate { version, annotation: Annotation::Acl(acl) };
     call.annotate(&bucket, &input.key, action).await
 }
 
 pub(crate) async fn get_public_access_block(call: &Call, input: dto::GetPublicAccessBlockInput) -> Answer<dto::GetPublicAccessBlockOutput> {
-    let block: Option<PublicAccessBlock> = call.bucket(&input.bucket).await?.config.document();
+    let block = call.bucket(&input.bucket).await?.config.public_access_block;
     let block = block.ok_or_else(|| missing("NoSuchPublicAccessBlockConfiguration", "public access block"))?;
     let configuration = dto::PublicAccessBlockConfiguration {
         block_public_acls: Some(block.block_acls),
@@ -131,12 +130,13 @@ pub(crate) async fn put_public_access_block(call: &Call, input: dto::PutPublicAc
     let wanted = input.public_access_block_configuration;
     let flags = [wanted.block_public_acls, wanted.ignore_public_acls, wanted.block_public_policy, wanted.restrict_public_buckets];
     let [block_acls, ignore_acls, block_policy, ignore_policy] = flags.map(Option::unwrap_or_default);
-    call.store(&input.bucket, Some(PublicAccessBlock { block_acls, ignore_acls, block_policy, ignore_policy })).await
+    let block = PublicAccessBlock { block_acls, ignore_acls, block_policy, ignore_policy };
+    call.store(&input.bucket, "access-block", Some(block), |config| &mut config.public_access_block).await
 }
 
 pub(crate) async fn delete_public_access_block(
     call: &Call,
     input: dto::DeletePublicAccessBlockInput,
 ) -> Answer<dto::DeletePublicAccessBlockOutput> {
-    call.store(&input.bucket, None::<PublicAccessBlock>).await
+    call.store(&input.bucket, "access-block", None, |config| &mut config.public_access_block).await
 }

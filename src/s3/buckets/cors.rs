@@ -6,11 +6,11 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_protocol::model::bucket::cors::{CorsRule, CorsRules};
 use gossip_cdn_schema::keys::split;
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
-use gossip_cdn_service::buckets::documents::{CorsRule, CorsRules};
 use s3s::{S3Response, dto};
 
 use crate::errors::{api_error, missing};
@@ -35,8 +35,7 @@ impl Cors {
         let service = request.app_data::<Data<Service>>().filter(|_| origin.is_some() || !has_credentials())?;
         let site = || service.sites.find(|| host_name(request.head())).map(|site| site.bucket);
         let in_path = || split(request.path()).filter(|(owner, ..)| owner.is_none()).map(|(_, bucket, _)| bucket.to_owned());
-        let rules: CorsRules =
-            service.buckets.bucket(&site().or_else(|| bucket_in_host(request)).or_else(in_path)?).ok()??.config.document()?;
+        let rules = service.buckets.bucket(&site().or_else(|| bucket_in_host(request)).or_else(in_path)?).ok()??.config.cors?;
         let method = text(header::ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(request.method().as_str());
         let headers = text(header::ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
         let rule = origin.and_then(|origin| rules.find(origin, method, headers)).cloned();
@@ -77,8 +76,7 @@ impl Cors {
 }
 
 pub(crate) async fn get_bucket_cors(call: &Call, input: dto::GetBucketCorsInput) -> Answer<dto::GetBucketCorsOutput> {
-    let CorsRules(rules) =
-        call.bucket(&input.bucket).await?.config.document().ok_or_else(|| missing("NoSuchCORSConfiguration", "CORS rules"))?;
+    let CorsRules(rules) = call.bucket(&input.bucket).await?.config.cors.ok_or_else(|| missing("NoSuchCORSConfiguration", "CORS rules"))?;
     let shown = |CorsRule { id, origins, methods, headers, exposed, max_age }| dto::CORSRule {
         id,
         allowed_origins: origins,
@@ -110,9 +108,9 @@ pub(crate) async fn put_bucket_cors(call: &Call, input: dto::PutBucketCorsInput)
             "A rule may allow GET, HEAD, PUT, POST and DELETE, and an origin or header may have one *."
         ));
     }
-    call.store(&input.bucket, Some(CorsRules(rules))).await
+    call.store(&input.bucket, "cors", Some(CorsRules(rules)), |config| &mut config.cors).await
 }
 
 pub(crate) async fn delete_bucket_cors(call: &Call, input: dto::DeleteBucketCorsInput) -> Answer<dto::DeleteBucketCorsOutput> {
-    call.store(&input.bucket, None::<CorsRules>).await
+    call.store(&input.bucket, "cors", None, |config| &mut config.cors).await
 }

@@ -1,7 +1,6 @@
 //! Answers requests for server-side encryption. A node encrypts nothing itself, so it accepts them only if the
 //! operator has declared that the disks are encrypted.
 
-use gossip_cdn_service::buckets::documents::Encryption;
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error, missing};
@@ -28,8 +27,9 @@ pub(crate) fn check(call: &Call, algorithm: &str) -> Result<(), ApiError> {
 }
 
 pub(crate) async fn get_bucket_encryption(call: &Call, input: dto::GetBucketEncryptionInput) -> Answer<dto::GetBucketEncryptionOutput> {
-    let wish = call.bucket(&input.bucket).await?.config.document::<Encryption>().filter(|_| call.service.settings.encrypted_disks);
-    wish.ok_or_else(|| missing("ServerSideEncryptionConfigurationNotFoundError", "default encryption"))?;
+    if !call.bucket(&input.bucket).await?.config.wants_encryption || !call.service.settings.encrypted_disks {
+        return Err(missing("ServerSideEncryptionConfigurationNotFoundError", "default encryption"));
+    }
     let default =
         dto::ServerSideEncryptionByDefault { kms_master_key_id: None, sse_algorithm: dto::ServerSideEncryption::from_static(AES256) };
     let rules = vec![dto::ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), bucket_key_enabled: None }];
@@ -44,12 +44,12 @@ pub(crate) async fn put_bucket_encryption(call: &Call, input: dto::PutBucketEncr
             rule.apply_server_side_encryption_by_default.filter(|default| default.kms_master_key_id.as_deref().is_none_or(str::is_empty));
         check(call, default.as_ref().map_or("", |default| default.sse_algorithm.as_str()))?;
     }
-    call.store(&input.bucket, Some(Encryption {})).await
+    call.store(&input.bucket, "encryption", true, |config| &mut config.wants_encryption).await
 }
 
 pub(crate) async fn delete_bucket_encryption(
     call: &Call,
     input: dto::DeleteBucketEncryptionInput,
 ) -> Answer<dto::DeleteBucketEncryptionOutput> {
-    call.store(&input.bucket, None::<Encryption>).await
+    call.store(&input.bucket, "encryption", false, |config| &mut config.wants_encryption).await
 }

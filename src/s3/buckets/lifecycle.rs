@@ -1,9 +1,9 @@
-//! Converts between S3's lifecycle configuration and the rules of [`gossip_cdn_service::lifecycle`].
+//! Converts between S3's lifecycle configuration and the rules of [`gossip_cdn_protocol::model::bucket::lifecycle`].
 
 use std::collections::BTreeSet;
 
+use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Rule};
 use gossip_cdn_protocol::model::object::lock::DAY;
-use gossip_cdn_service::lifecycle::{Lifecycle, Rule};
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error, missing};
@@ -17,8 +17,10 @@ pub(crate) async fn get_bucket_lifecycle_configuration(
     call: &Call,
     input: dto::GetBucketLifecycleConfigurationInput,
 ) -> Answer<dto::GetBucketLifecycleConfigurationOutput> {
-    let rules = call.bucket(&input.bucket).await?.config.document();
-    let Lifecycle(rules) = rules.ok_or_else(|| missing("NoSuchLifecycleConfiguration", "lifecycle rules"))?;
+    let Lifecycle(rules) = call.bucket(&input.bucket).await?.config.lifecycle;
+    if rules.is_empty() {
+        return Err(missing("NoSuchLifecycleConfiguration", "lifecycle rules"));
+    }
     let rules = Some(rules.into_iter().map(shown).collect());
     Ok(S3Response::new(dto::GetBucketLifecycleConfigurationOutput { rules, ..Default::default() }))
 }
@@ -32,14 +34,14 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
     if rules.is_empty() || BTreeSet::from_iter(rules.iter().map(|rule| &rule.id)).len() < rules.len() {
         return Err(api_error!(InvalidArgument, "There must be at least one rule, and each must have another id."));
     }
-    call.store(&input.bucket, Some(Lifecycle(rules))).await
+    call.store(&input.bucket, "lifecycle", Lifecycle(rules), |config| &mut config.lifecycle).await
 }
 
 pub(crate) async fn delete_bucket_lifecycle(
     call: &Call,
     input: dto::DeleteBucketLifecycleInput,
 ) -> Answer<dto::DeleteBucketLifecycleOutput> {
-    call.store(&input.bucket, None::<Lifecycle>).await
+    call.store(&input.bucket, "lifecycle", Lifecycle::default(), |config| &mut config.lifecycle).await
 }
 
 fn at_least<T: TryFrom<i64>>(least: i64, number: Option<impl Into<i64>>) -> Result<Option<T>, ApiError> {

@@ -1,6 +1,6 @@
 //! Implements bucket policies, as far as they let everybody read or list under prefixes. Any other policy is refused.
 
-use gossip_cdn_service::buckets::documents::Policy;
+use gossip_cdn_protocol::model::bucket::access::Policy;
 use s3s::{S3Response, dto};
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use crate::errors::{api_error, missing};
 use crate::{Answer, Call};
 
 pub(crate) async fn get_bucket_policy(call: &Call, input: dto::GetBucketPolicyInput) -> Answer<dto::GetBucketPolicyOutput> {
-    let policy: Policy = call.bucket(&input.bucket).await?.config.document().ok_or_else(|| missing("NoSuchBucketPolicy", "policy"))?;
+    let policy = call.bucket(&input.bucket).await?.config.policy.ok_or_else(|| missing("NoSuchBucketPolicy", "policy"))?;
     Ok(S3Response::new(dto::GetBucketPolicyOutput { policy: Some(policy.text) }))
 }
 
@@ -17,7 +17,7 @@ pub(crate) async fn get_bucket_policy_status(
     input: dto::GetBucketPolicyStatusInput,
 ) -> Answer<dto::GetBucketPolicyStatusOutput> {
     let config = call.bucket(&input.bucket).await?.config;
-    let is_public = Some(!config.public_prefixes().is_empty() || config.policy() != Policy::default());
+    let is_public = Some(!config.public_prefixes().is_empty() || *config.policy_in_force() != Policy::default());
     Ok(S3Response::new(dto::GetBucketPolicyStatusOutput { policy_status: Some(dto::PolicyStatus { is_public }) }))
 }
 
@@ -29,11 +29,11 @@ pub(crate) async fn put_bucket_policy(call: &Call, input: dto::PutBucketPolicyIn
              others more rights, issue keys."
         )
     })?;
-    call.store(&input.bucket, Some(policy)).await
+    call.store(&input.bucket, "policy", Some(policy), |config| &mut config.policy).await
 }
 
 pub(crate) async fn delete_bucket_policy(call: &Call, input: dto::DeleteBucketPolicyInput) -> Answer<dto::DeleteBucketPolicyOutput> {
-    call.store(&input.bucket, None::<Policy>).await
+    call.store(&input.bucket, "policy", None, |config| &mut config.policy).await
 }
 
 /// The members of a list. A policy may write a list of one member as that member.

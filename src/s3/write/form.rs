@@ -17,7 +17,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::grant::Secret;
-use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_protocol::{Sha256Digest, WallTime};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_server::page::Text;
@@ -28,7 +27,7 @@ use s3s::xml::{Deserialize as _, Deserializer};
 
 use super::{described, put};
 use crate::access::sigv2;
-use crate::checksums::{CHECKSUM, Intake, cut};
+use crate::checksums::{CHECKSUM, Intake, cut, hex};
 use crate::errors::{ApiError, api_error};
 use crate::parameters::{self, elements, table};
 use crate::{Call, wall_time};
@@ -67,8 +66,8 @@ pub(crate) async fn post_object(call: &Call, bucket: &str) -> Result<HttpRespons
     let too_small =
         std::iter::from_fn(|| (size.get() < least).then(|| Err(api_error!(EntityTooSmall, "The policy demands at least {least} bytes."))));
     let described = described(call, bucket, &key).await?;
-    let stored = put(call, described, Intake::new(call, None, None).await?, counted.chain(stream::iter(too_small))).await?;
-    Ok(answer(call, &fields, bucket, &format!("\"{}\"", stored.get(TAG).map_or("", String::as_str))))
+    let digests = put(call, described, Intake::new(call, None, None).await?, counted.chain(stream::iter(too_small))).await?;
+    Ok(answer(call, &fields, bucket, &format!("\"{}\"", hex(digests.md5))))
 }
 
 fn malformed(error: MultipartError) -> ApiError {

@@ -6,8 +6,6 @@
 //! 3. A link never outlives its bucket. Its target depends on the bucket's incarnation, so it opens nothing in a later
 //!    bucket of the same name.
 
-use std::sync::Arc;
-
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, SignedLink};
@@ -26,6 +24,18 @@ use crate::buckets::Bucket;
 use crate::{Error, Service};
 
 impl Service {
+    /// Makes sure that the bucket of what is to be shared has an incarnation, which [`Self::create_link`] needs.
+    pub async fn prepare_link(&self, shared: &Shared) -> Result<(), Error> {
+        let name = match shared {
+            Shared::Folder { bucket, .. } => Some(bucket.clone()),
+            Shared::Blob(blob) => self.object_of(*blob)?.map(|object| object.bucket),
+        };
+        if let Some(name) = name {
+            self.buckets.incarnation(&self.buckets.bucket(&name)?.ok_or(Error::UnknownBucket)?).await?;
+        }
+        Ok(())
+    }
+
     /// Signs a link that is valid for that many seconds. The caller has checked that the principal may read what it
     /// shares, or has just uploaded it.
     pub fn create_link(&self, principal: &Principal, shared: &Shared, seconds: u64) -> Result<SignedLink, Error> {
@@ -154,21 +164,22 @@ impl Service {
         target.ok_or(Error::UnknownBucket)
     }
 
-    /// The target of a link to a key or a prefix in the present bucket of that name; `None` if there is no such bucket.
+    /// The target of a link to a key or a prefix in the present bucket of that name; `None` if no such bucket has
+    /// settings.
     fn target_in(&self, bucket: &str, key: &str) -> Result<Option<BlobId>, Error> {
-        let Some(Bucket { incarnation, .. }) = self.buckets.bucket(bucket)? else { return Ok(None) };
+        let Some(Bucket { incarnation: Some(incarnation), .. }) = self.buckets.bucket(bucket)? else { return Ok(None) };
         let mut target = [0; 16];
-        let name = format!("{} {incarnation}", self.buckets.id(bucket, key));
+        let name = format!("{} {}", self.buckets.id(bucket, key), incarnation.0);
         blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut target);
         Ok(Some(BlobId(Uuid::from_bytes(target))))
     }
 
     /// The object with that GUID in one of the owner's buckets, unless it is unknown or deleted.
-    fn object_of(&self, blob: BlobId) -> Result<Option<Arc<Object>>, Error> {
+    fn object_of(&self, blob: BlobId) -> Result<Option<Object>, Error> {
         if !blob.is_of_key() || self.is_foreign_object(blob) {
             return Ok(None);
         }
-        Ok(self.store.blob(blob)?.unwrap_or_default().payloads().find_map(|payload| payload.object.clone()))
+        Ok(self.store.blob(blob)?.unwrap_or_default().payloads().find_map(|payload| payload.object().cloned()))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Who may set which retention. Nobody can end a retention in compliance mode, so a wrong one is refused beforehand.
 //!
-//! 1. No retention may be longer than the [`MaxRetention`] of its bucket, whoever asks for it.
+//! 1. No retention may be longer than the longest retention of its bucket, whoever asks for it.
 //! 2. A key without the lock right can only lengthen the default retention of its own upload. So it can neither escape
 //!    that retention, nor choose its mode, nor lock anything in a bucket that has no default.
 
@@ -9,22 +9,21 @@ use std::sync::Arc;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::model::object::lock::{DAY, LockSettings, RETENTION, Retention};
+use gossip_cdn_protocol::model::object::lock::{DAY, Retention};
 
 use super::{Denial, Principal, Resource};
 use crate::Error;
-use crate::buckets::documents::MaxRetention;
 use crate::buckets::{BucketConfig, Buckets};
 
-/// The longest retention that a key without the lock right may ask for, if the bucket has no [`MaxRetention`].
+/// The longest retention that a key without the lock right may ask for, if the bucket has no longest retention.
 const DAYS_WITHOUT_RIGHT: u16 = 365;
 /// By how many milliseconds a retention may miss a limit. A client computes the date earlier, and by its own clock.
 const TOLERANCE: u64 = 3_600_000;
 
 /// Checks a retention that somebody with the lock right asks for.
 pub(super) fn check_length(config: &BucketConfig, wanted: Retention, now: WallTime) -> Result<(), Denial> {
-    match config.document::<MaxRetention>() {
-        Some(MaxRetention { days }) if exceeds(wanted, days, now) => Err(Denial::RetentionTooLong(days)),
+    match config.max_retention_days {
+        Some(days) if exceeds(wanted, days, now) => Err(Denial::RetentionTooLong(days)),
         _ => Ok(()),
     }
 }
@@ -36,7 +35,7 @@ pub(super) fn check_without_right(config: &BucketConfig, wanted: Retention, now:
         return Err(Denial::NotDefaultRetention(default));
     }
     let is_longer = wanted.until.0 > default.until.0.saturating_add(TOLERANCE);
-    if is_longer && config.document::<MaxRetention>().is_none() && exceeds(wanted, DAYS_WITHOUT_RIGHT, now) {
+    if is_longer && config.max_retention_days.is_none() && exceeds(wanted, DAYS_WITHOUT_RIGHT, now) {
         return Err(Denial::Lacks(Right::Lock));
     }
     check_length(config, wanted, now)
@@ -47,20 +46,20 @@ fn exceeds(retention: Retention, days: u16, now: WallTime) -> bool {
 }
 
 fn default_retention(config: &BucketConfig, now: WallTime) -> Option<Retention> {
-    config.document::<LockSettings>()?.retention(now)
+    config.lock?.retention(now)
 }
 
 impl Buckets {
     /// Removes the retention of an upload if the default one ends later, unless the author has the lock right. The
     /// version then gets the default. Otherwise a key could shorten the retention by delaying the end of its upload.
     pub(crate) fn enforce_default_retention(&self, author: &Principal, object: &mut Arc<Object>) -> Result<(), Error> {
-        let Some(own) = object.retention() else { return Ok(()) };
+        let Some(own) = object.retention else { return Ok(()) };
         if author.check(Right::Lock, Resource::Object(self.owner, &object.bucket, &object.key)).is_ok() {
             return Ok(());
         }
         let default = self.bucket(&object.bucket)?.and_then(|bucket| default_retention(&bucket.config, (self.wall)()));
         if default.is_some_and(|default| default.mode == own.mode && default.until > own.until) {
-            Arc::make_mut(object).system_metadata.remove(RETENTION);
+            Arc::make_mut(object).retention = None;
         }
         Ok(())
     }
@@ -69,17 +68,15 @@ impl Buckets {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::model::object::lock::LockMode::{self, Compliance, Governance};
+    use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockSettings, Period};
 
     use super::*;
 
     const NOW: WallTime = WallTime(1000 * DAY);
 
     fn bucket(default: Option<(LockMode, u16)>, longest: Option<u16>) -> BucketConfig {
-        let (mode, days) = default.unzip();
-        let mut config = BucketConfig::default();
-        config.set_document(Some(&LockSettings { mode, days, years: None }));
-        config.set_document(longest.map(|days| MaxRetention { days }).as_ref());
-        config
+        let default_retention = default.map(|(mode, days)| DefaultRetention { mode, period: Period::Days(days) });
+        BucketConfig { lock: Some(LockSettings { default_retention }), max_retention_days: longest, ..BucketConfig::default() }
     }
 
     fn retention(mode: LockMode, days: u64) -> Retention {

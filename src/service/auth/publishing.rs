@@ -5,23 +5,21 @@
 //!    done with an ACL, a copy, a restore, or by removing the version that hides an earlier one.
 
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::{Acl, Object};
 
 use super::{Denial, Principal, Resource};
-use crate::buckets::documents::PublicUploads;
 use crate::buckets::{Bucket, BucketConfig};
-use crate::objects::{ACL, PUBLIC_READ};
 use crate::{Error, Service};
 
 /// Whether everybody may read a version of an object, in a bucket with those settings.
 pub fn is_public(config: &BucketConfig, object: &Object) -> bool {
-    !object.is_archived() && is_public_if_current(config, object)
+    !object.is_archived && is_public_if_current(config, object)
 }
 
 fn is_public_if_current(config: &BucketConfig, object: &Object) -> bool {
-    match object.system_metadata.get(ACL) {
-        Some(acl) if acl == PUBLIC_READ => !config.access_block().ignore_acls || config.is_public(&object.key),
-        Some(_) => false,
+    match object.acl {
+        Some(Acl::PublicRead) => !config.access_block().ignore_acls || config.is_public(&object.key),
+        Some(Acl::Private) => false,
         None => config.is_public(&object.key),
     }
 }
@@ -29,7 +27,7 @@ fn is_public_if_current(config: &BucketConfig, object: &Object) -> bool {
 impl Service {
     /// Checks that the principal may give the object of that key a public ACL.
     pub(crate) fn authorize_public_acl(&self, principal: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
-        let is_allowed = bucket.config.is_public(key) || bucket.config.document::<PublicUploads>().is_some();
+        let is_allowed = bucket.config.is_public(key) || bucket.config.allows_public_uploads;
         if bucket.config.access_block().block_acls {
             return Err(Denial::PublicAccessBlocked.into());
         }
@@ -54,7 +52,7 @@ impl Service {
         let Err(refusal) = self.authorize_disclosure(principal, bucket, key) else { return Ok(()) };
         for listed in self.buckets.versions_of(&bucket.name, key)? {
             let Some((_, version)) = self.buckets.version(&bucket.name, key, listed.id)? else { continue };
-            let earlier = version.object().filter(|object| object.is_archived() && !object.is_marker());
+            let earlier = version.object().filter(|object| object.is_archived);
             if earlier.is_some_and(|object| is_public_if_current(&bucket.config, object)) {
                 return Err(refusal);
             }

@@ -229,15 +229,7 @@ mod tests {
 
     /// The payload of a record with that hash and size, which may be false.
     fn payload(hash: ContentHash, size: u64) -> Payload {
-        Payload {
-            hash,
-            sha256: Sha256Digest([0; 32]),
-            size,
-            media_type: "text/plain".into(),
-            file_name: None,
-            object: None,
-            is_public: false,
-        }
+        Payload { hash, sha256: Sha256Digest([0; 32]), size, media_type: "text/plain".into(), kind: Default::default() }
     }
 
     /// Stores bytes, and a record that names them.
@@ -247,7 +239,7 @@ mod tests {
         let stored = upload.finish().await.unwrap();
         let (stamp, origin) = (Stamp(1), NodeId::from_public_key(&[1; 32]));
         let content = Content::Payload(payload(stored.hash, stored.size));
-        let version = Version { stamp, origin, content, clock: VectorClock::from_iter([(origin, stamp)]), more: Default::default() };
+        let version = Version::new(stamp, origin, content, VectorClock::from_iter([(origin, stamp)]));
         let key = blobs.store.key(BlobId(Uuid::from_u128(1)));
         let change = RecordChange { key, record: Record::from(vec![version]), state: StateHash(0) };
         let (reply, durable) = tokio::sync::oneshot::channel();

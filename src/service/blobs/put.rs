@@ -14,7 +14,6 @@
 //! 5. A key with only the create right may add blobs, but never replace them. That is a precondition of its writes, so
 //!    it is checked in one step with the write.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use gossip_cdn_protocol::io::{Barrier, Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Content, Payload};
 use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_store::{Generation, Pin, Stored, version_cost};
@@ -51,12 +51,8 @@ pub struct Arrived {
     pub stored: Stored,
     /// Media type.
     pub media_type: String,
-    /// File name, if it has one.
-    pub file_name: Option<String>,
-    /// Its bucket and key, if it has them.
-    pub object: Option<Arc<Object>>,
-    /// Whether everybody may read the blob; false for an object.
-    pub is_public: bool,
+    /// Whether it is a blob or an object, with the fields of that kind.
+    pub kind: PayloadKind,
     /// Who uploaded the payload.
     pub author: Principal,
 }
@@ -72,7 +68,7 @@ pub(crate) struct Cleared {
 impl Arrived {
     /// The payload of an object. Its key is its name.
     pub fn of_object(stored: Stored, media_type: String, object: Object, author: Principal) -> Self {
-        Self { stored, media_type, file_name: None, object: Some(Arc::new(object)), is_public: false, author }
+        Self { stored, media_type, kind: object.into(), author }
     }
 }
 
@@ -175,14 +171,14 @@ impl Blobs {
 
     /// Describes the write of a payload, and reserves its space in its bucket.
     pub(crate) async fn clear(&self, blob: Option<BlobId>, arrived: Arrived, options: &WriteOptions) -> Result<Cleared, Error> {
-        let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, file_name, object, is_public, author } = arrived;
-        let payload = Payload { hash, sha256, size, media_type, file_name, object, is_public };
+        let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, kind, author } = arrived;
+        let payload = Payload { hash, sha256, size, media_type, kind };
         let _space = match blob {
             Some(blob) => self.quotas.reserve_version(blob, &payload, upload_of(&payload)).await?,
             None => None,
         };
         let is_create_only = blob.is_some() && !may_replace(&author, &payload);
-        if is_create_only && payload.object.is_none() && blob.is_some_and(BlobId::is_of_key) {
+        if is_create_only && payload.object().is_none() && blob.is_some_and(BlobId::is_of_key) {
             // An upload to a GUID is never an object, so a right in the bucket does not cover it.
             return Err(Denial::Lacks(Right::Write).into());
         }
@@ -252,7 +248,7 @@ impl Blobs {
 
 /// Whether the author has the write right for this payload, and not only the create right.
 fn may_replace(author: &Principal, new: &Payload) -> bool {
-    author.issued_key().is_none_or(|key| match &new.object {
+    author.issued_key().is_none_or(|key| match new.object() {
         Some(object) => key.scope.allows(Right::Write, &object.bucket, &object.key),
         None => key.scope.allows_everywhere(Right::Write),
     })

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, Reachability, VersionId, WallTime};
+use gossip_cdn_protocol::{BlobId, Reachability, VersionId};
 use gossip_cdn_store::version_cost;
 
 use super::Blobs;
@@ -50,14 +50,12 @@ pub struct WriteOptions {
     pub copies: Copies,
     /// Whether a write in an eventual bucket also waits until the live members serve it, as S3 clients expect.
     pub awaits_visibility: bool,
-    /// When a blob outside buckets is to be deleted.
-    pub expires: Option<WallTime>,
 }
 
 impl WriteOptions {
     pub(crate) fn write(&self, blob: Option<BlobId>, change: Change) -> Write {
         let (condition, name, Copies { wanted, timeout }) = (self.condition.clone(), self.name.clone(), self.copies);
-        Write { condition, name, copies: wanted, timeout, expires: self.expires, ..Write::new(blob, change) }
+        Write { condition, name, copies: wanted, timeout, ..Write::new(blob, change) }
     }
 }
 

@@ -7,8 +7,10 @@
 
 use futures_util::future::join;
 use gossip_cdn_protocol::io::{Write, Written};
+use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
-use gossip_cdn_protocol::{BlobId, Stamp, Version};
+use gossip_cdn_protocol::model::version::PayloadKind;
+use gossip_cdn_protocol::{BlobId, Version};
 use gossip_cdn_store::Generation;
 
 use super::Buckets;
@@ -28,13 +30,13 @@ pub enum RequiredBucket {
     /// Any. A missing one is created, at the cost of this principal.
     CreatedBy(Principal),
     /// The one in which a multipart upload began, and not a later one of the same name.
-    Incarnation(Stamp),
+    Incarnation(Incarnation),
 }
 
 impl Buckets {
     /// Publishes a payload under the key that it names, even if the client disconnects.
     pub async fn put(&self, mut arrived: Arrived, options: WriteOptions, required: RequiredBucket) -> Result<Written, Error> {
-        let object = arrived.object.as_mut().ok_or_else(|| Error::internal("an upload into a bucket names no key"))?;
+        let PayloadKind::Object(object) = &mut arrived.kind else { return Err(Error::internal("an upload into a bucket names no key")) };
         self.enforce_default_retention(&arrived.author, object)?;
         let (blob, bucket, author) = (self.id(&object.bucket, &object.key), object.bucket.clone(), arrived.author.clone());
         let buckets = self.clone();
@@ -82,7 +84,7 @@ impl Buckets {
             RequiredBucket::CreatedBy(creator) => self.make_if_unknown(creator, name).await,
             RequiredBucket::Incarnation(wanted) => {
                 let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-                if bucket.incarnation == *wanted { Ok(()) } else { Err(Error::UnknownUpload) }
+                if bucket.incarnation == Some(*wanted) { Ok(()) } else { Err(Error::UnknownUpload) }
             }
         }
     }
@@ -107,7 +109,8 @@ impl Buckets {
         Err(Error::Busy(1, "Other requests keep removing this bucket. Try again.".to_owned()))
     }
 
-    async fn restore_settings(&self, name: &str, required: &RequiredBucket) -> Result<(), Error> {
+    /// Writes the default settings of a bucket that has none, if it exists or may be created.
+    pub(super) async fn restore_settings(&self, name: &str, required: &RequiredBucket) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
         self.require(name, required).await?;
         self.bucket(name)?.ok_or(Error::UnknownBucket)?;

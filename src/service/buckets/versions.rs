@@ -8,8 +8,8 @@ use gossip_cdn_protocol::io::{Barrier, Write, Written};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
-use gossip_cdn_protocol::model::object::edit::{Action, Edit};
-use gossip_cdn_protocol::model::object::lock::{Clearance, LockMode, LockSettings, RETENTION, Retention};
+use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
+use gossip_cdn_protocol::model::object::lock::{Clearance, LockMode, Retention};
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::request::{AUDIT, Sender};
@@ -43,7 +43,7 @@ impl Buckets {
         // A version moves from the first record to the second, so this order never misses it.
         for blob in [self.id(bucket, key), BlobId::of_archived(self.owner, bucket, key, id)] {
             let record = self.store.blob(blob)?.unwrap_or_default();
-            if let Some(version) = record.winner().filter(|winner| winner.object().is_some_and(|object| object.version_id() == id)) {
+            if let Some(version) = record.winner().filter(|winner| winner.content.version_id() == Some(id)) {
                 return Ok(Some((blob, version.clone())));
             }
         }
@@ -100,14 +100,17 @@ impl Buckets {
 }
 
 impl Service {
-    /// Finds the version or delete marker of a key with that id, to read it.
-    pub fn find_version(&self, bucket: &str, key: &str, id: ObjectVersionId) -> Result<Found, Error> {
+    /// Finds the version of a key with that id, to read it; `None` if it is a delete marker.
+    pub fn find_version(&self, bucket: &str, key: &str, id: ObjectVersionId) -> Result<Option<Found>, Error> {
         loop {
             let (blob, version) = self.buckets.version(bucket, key, id)?.ok_or(Error::UnknownVersion)?;
+            if version.content.is_marker() {
+                return Ok(None);
+            }
             match self.find(blob, Some(version.id())) {
                 // Its record has changed in between.
                 Err(Error::UnknownVersion) => {}
-                found => return found,
+                found => return found.map(Some),
             }
         }
     }
@@ -132,7 +135,7 @@ impl Service {
             self.blobs.quotas.charge(author, RECORD_OVERHEAD).await?;
         }
         let mut clearance = Clearance::default();
-        if matches!(action, Action::Destroy(_) | Action::Annotate { .. }) && bucket.config.document::<LockSettings>().is_some() {
+        if matches!(action, Action::Destroy(_) | Action::Annotate { .. }) && bucket.config.lock.is_some() {
             let bypasses_governance = bypasses_governance && self.allows(author, Right::Admin, Resource::Bucket(&bucket.name));
             clearance = Clearance { now: self.agreed_time().await?, bypasses_governance };
             if bypasses_governance {
@@ -147,15 +150,15 @@ impl Service {
     fn audit_bypass(&self, author: &Principal, bucket: &str, object: &str, action: &Action, now: WallTime) -> Result<(), Error> {
         let (id, edit) = match action {
             Action::Destroy(id) => (Some(*id), "remove the version"),
-            Action::Annotate { version, name, .. } if name == RETENTION => (*version, "change the retention"),
+            Action::Annotate { version, annotation: Annotation::Retention(_) } => (*version, "change the retention"),
             Action::Annotate { .. } | Action::Mark | Action::Revert(_) => return Ok(()),
         };
         let payload = match id {
             Some(id) => self.buckets.version(bucket, object, id)?.and_then(|(_, version)| version.content.payload().cloned()),
             None => self.buckets.object(bucket, object)?.map(|(_, payload)| payload),
         };
-        if let Some(locked) = payload.and_then(|payload| payload.object)
-            && let Some(Retention { mode: LockMode::Governance, until }) = locked.retention()
+        if let Some(locked) = payload.as_ref().and_then(Payload::object)
+            && let Some(Retention { mode: LockMode::Governance, until }) = locked.retention
             && until > now
         {
             let (_, key) = self.identify(author, None, Sender::default().address);

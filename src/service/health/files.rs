@@ -132,7 +132,7 @@ impl FileChecker {
     /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in their record.
     fn file_of(&self, RecordKey { blob, .. }: RecordKey, record: &Record) -> Option<CheckedFile> {
         let winner = record.winner().filter(|_| !blob.is_of_key() || blob.owner() == Some(self.owner))?;
-        let payload = winner.content.payload().filter(|payload| !payload.is_settings())?.clone();
+        let payload = winner.content.payload()?.clone();
         Some(CheckedFile { blob, version: winner.id(), payload, copies: 0, safety: Safety::Unavailable })
     }
 

@@ -38,7 +38,7 @@ impl Service {
     /// The thumbnail of a version; `None` if it has none. The caller has checked that the reader may read the blob.
     pub async fn thumbnail(&self, reader: &Principal, found: Found) -> Result<Option<Thumbnail>, Error> {
         self.authorize_version(reader, &found)?;
-        if let Some(thumbnail) = found.payload.object.as_deref().and_then(thumbnail_of) {
+        if let Some(thumbnail) = found.payload.object().and_then(thumbnail_of) {
             return Ok(Some(thumbnail));
         }
         let (hash, size, declared) = (found.payload.hash, found.payload.size, essence(&found.payload.media_type));

@@ -193,11 +193,13 @@ mod tests {
     use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
     use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+    use gossip_cdn_protocol::model::bucket::Incarnation;
     use gossip_cdn_protocol::model::object::Object;
     use gossip_cdn_protocol::{Record, WallTime};
     use uuid::Uuid;
 
     use super::*;
+    use crate::Digests;
     use crate::fixture::{Fixture, blob, content, noise, write};
     use crate::{Multipart, PartWriter, Plan};
 
@@ -206,7 +208,8 @@ mod tests {
 
     async fn begin(fixture: &Fixture) -> Multipart {
         let (upload, object) = (fixture.store.multipart(Uuid::from_u128(1)), Object::new("app", "a"));
-        let plan = Plan { object, media_type: "a/b".into(), begun: WallTime(1), charged_to: None, incarnation: Default::default() };
+        let plan =
+            Plan { object, media_type: "a/b".into(), begun: WallTime(1), charged_to: None, incarnation: Incarnation(1), checksum: None };
         upload.begin(plan).await.unwrap();
         upload
     }
@@ -216,7 +219,7 @@ mod tests {
     }
 
     async fn put(upload: &Multipart, number: u16, bytes: &[u8]) {
-        send(upload, number, bytes).await.finish(WallTime(1), BTreeMap::new()).await.unwrap();
+        send(upload, number, bytes).await.finish(WallTime(1), Digests::default()).await.unwrap();
     }
 
     async fn assemble(upload: &Multipart) -> Option<Stored> {

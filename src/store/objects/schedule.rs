@@ -9,9 +9,8 @@
 //! 2. The store knows no rule. Whoever examines a subject schedules it again, for the time that the rules give.
 //! 3. A row is only a hint. It may outlive its reason, and is then dropped when it is examined.
 
-use gossip_cdn_protocol::model::object::LIFECYCLE;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Record, Stamp, StoreError, Version, WallTime};
+use gossip_cdn_protocol::{BlobId, Record, Stamp, StoreError, WallTime};
 use redb::Error;
 use serde::{Deserialize, Serialize};
 
@@ -66,23 +65,24 @@ fn row(due: WallTime, change: Stamp, subject: &Subject) -> Result<Vec<u8>, Error
 /// Schedules what may expire because the record of a blob has changed from `old` to `new`. The row has the stamp of
 /// the change, so that the end of an examination that began earlier does not remove it.
 pub(crate) fn note(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new: &Record) -> Result<(), Error> {
-    let (Some(winner), before) = (new.winner(), old.and_then(Record::winner).and_then(Version::object)) else { return Ok(()) };
-    let (due, subject) = match (winner.expires(), winner.object().or(before).zip(blob.owner())) {
+    let Some(winner) = new.winner() else { return Ok(()) };
+    let before = old.and_then(Record::winner).map(|before| &before.content);
+    let place = winner.content.place().or_else(|| before?.place());
+    let (due, subject) = match (winner.expires(), place.zip(blob.owner())) {
         (Some(due), _) => (due, Subject::Blob(blob)),
-        (None, Some((object, owner))) if object.key.is_empty() => {
-            let rules = object.system_metadata.get(LIFECYCLE);
-            if rules.is_none() || rules == before.and_then(|before| before.system_metadata.get(LIFECYCLE)) {
+        (None, Some(((bucket, ""), owner))) => {
+            let Some(rules) = winner.content.bucket().map(|settings| &settings.config.lifecycle) else { return Ok(()) };
+            if rules.is_empty() || before.and_then(|before| before.bucket()).is_some_and(|before| before.config.lifecycle == *rules) {
                 return Ok(());
             }
-            (WallTime(0), Subject::KeysAfter(owner, object.bucket.clone(), String::new()))
+            (WallTime(0), Subject::KeysAfter(owner, bucket.to_owned(), String::new()))
         }
-        (None, Some((object, owner))) => {
-            let settings =
-                rows.get(tables::OBJECTS, &index_key(owner, &object.bucket, ""))?.map(|row| flags_of(row.value())).transpose()?;
+        (None, Some(((bucket, key), owner))) => {
+            let settings = rows.get(tables::OBJECTS, &index_key(owner, bucket, ""))?.map(|row| flags_of(row.value())).transpose()?;
             if settings.is_none_or(|flags| flags & HAS_LIFECYCLE == 0) {
                 return Ok(());
             }
-            (WallTime(0), Subject::Key(owner, object.bucket.clone(), object.key.clone()))
+            (WallTime(0), Subject::Key(owner, bucket.to_owned(), key.to_owned()))
         }
         (None, None) => return Ok(()),
     };

@@ -7,7 +7,6 @@
 //!
 //! This is a table of its own, so a list of current objects never reads an earlier version.
 
-use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Stamp, StoreError};
@@ -29,8 +28,8 @@ pub struct VersionPage {
     pub next: Option<(String, Option<ObjectVersionId>)>,
 }
 
-pub(crate) fn archive_key(owner: OwnerId, object: &Object, written: Stamp) -> Vec<u8> {
-    [&index_key(owner, &object.bucket, &object.key)[..], &[0], &(!written.0).to_be_bytes()].concat()
+pub(crate) fn archive_key(owner: OwnerId, bucket: &str, key: &str, written: Stamp) -> Vec<u8> {
+    [&index_key(owner, bucket, key)[..], &[0], &(!written.0).to_be_bytes()].concat()
 }
 
 impl Store {

@@ -104,8 +104,6 @@ impl Digest {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
     use gossip_cdn_protocol::model::object::Object;
     use gossip_cdn_protocol::model::owner::OwnerId;
@@ -126,7 +124,7 @@ mod tests {
         // The name has the same further word twice, as far as the index keeps it.
         let mut conflict = new(2, content(b"here", Some(&"a ".repeat(50))));
         conflict.merge(&new(1, content(b"absent", None)));
-        let payload = Payload { object: Some(Arc::new(Object::new("app", "key"))), ..content(b"here", None).payload().unwrap().clone() };
+        let payload = Payload { kind: Object::new("app", "key").into(), ..content(b"here", None).payload().unwrap().clone() };
         let (object_id, object) = (BlobId::of_key(OwnerId::FOUNDER, "app", "key"), new(1, Content::Payload(payload)));
         let _stored = fixture.upload(b"here").await;
         fixture.persist(&[(blob(1), &conflict), (blob(2), &new(1, Content::Tombstone)), (object_id, &object)]).await;

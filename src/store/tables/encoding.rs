@@ -8,47 +8,65 @@
 //!
 //! ```text
 //! row      state hash (8), then the live versions, the winner first
-//! version  stamp (8), origin (16), flags (1), clock, the payload unless it is a tombstone;
-//!          if there are additional fields, their count, then the name and value of each
+//! version  stamp (8), origin (16), flags (1), clock, content;
+//!          if it has optional fields, a byte that says which, and then those
 //! clock    count of entries, then node (16) and stamp (8) of each;
 //!          the origin's own entry is omitted if it equals the stamp, as in every version that a node writes
-//! payload  BLAKE3 (32), SHA-256 (32), size, media type, optional file name, optional object
-//! object   bucket, key, then headers and system metadata, both encoded like additional fields
+//! content  nothing for a tombstone;
+//!          for a blob: payload, flags (1), optional file name, optional time of expiry;
+//!          for an object: payload, then the object as JSON;
+//!          for a delete marker or a bucket: its JSON
+//! payload  BLAKE3 (32), SHA-256 (32), size, media type
 //! ```
 //!
-//! Fixed-size integers are big-endian. Counts, sizes and string lengths are LEB128 varints.
+//! Fixed-size integers are big-endian. Counts, sizes and the lengths of strings and JSON are LEB128 varints.
 //!
 //! 1. Every record decodes to exactly what was encoded.
-//! 2. Decoding a corrupt row returns an error and never panics. It allocates no more memory than the size of the row.
+//! 2. Decoding a corrupt row returns an error and never panics. So does a field or a flag that this release does not
+//!    know. The memory that it allocates is proportional to the size of the row.
 //!
-//! For example, a tombstone takes 34 bytes if only one node has ever written the blob, compared with 161 bytes as JSON.
+//! For example, a tombstone takes 34 bytes if only one node has ever written the blob.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::{Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version};
+use gossip_cdn_protocol::model::record::json;
+use gossip_cdn_protocol::model::signing::Signature;
+use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
+use gossip_cdn_protocol::{Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version, WallTime};
 use redb::Error;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-/// The version has a payload.
-const PAYLOAD: u8 = 1;
-/// The payload has a file name.
-const FILE_NAME: u8 = 2;
+// The flags of a version. The lowest three bits are the kind of its content.
+const KIND: u8 = 7;
+const TOMBSTONE: u8 = 0;
+const BLOB: u8 = 1;
+const OBJECT: u8 = 2;
+const MARKER: u8 = 3;
+const BUCKET: u8 = 4;
 /// The clock's entry of the origin is not the stamp, or there is none.
-const ODD_CLOCK: u8 = 4;
-/// The version has additional fields.
-const MORE: u8 = 8;
-/// The payload has a bucket and a key.
-const OBJECT: u8 = 16;
-/// The payload is public.
-const PUBLIC: u8 = 32;
+const ODD_CLOCK: u8 = 8;
+const SHARES_SECOND: u8 = 16;
+const HAS_OPTIONAL_FIELDS: u8 = 32;
+
+// The optional fields of a version, in their order.
+const ARCHIVE: u8 = 1;
+const SEAL: u8 = 2;
+const COORDINATOR: u8 = 4;
+const SIGNATURE: u8 = 8;
+const MORE: u8 = 16;
+
+// The flags of a blob.
+const FILE_NAME: u8 = 1;
+const PUBLIC: u8 = 2;
+const EXPIRES: u8 = 4;
 
 /// The row of a record.
 pub(crate) fn row(state: u64, record: &Record) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(192);
     bytes.extend_from_slice(&state.to_be_bytes());
-    record.versions().iter().for_each(|version| write_version(&mut bytes, version));
+    for version in record.versions() {
+        write_version(&mut bytes, version);
+    }
     bytes
 }
 
@@ -69,44 +87,86 @@ pub(crate) fn state_of(row: &[u8]) -> Result<u64, Error> {
 }
 
 pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
-    let payload = version.content.payload();
-    let usual = version.clock.iter().any(|entry| entry == (version.origin, version.stamp));
-    let object = payload.and_then(|payload| payload.object.as_deref());
-    let mut flags = if object.is_some() { OBJECT } else { 0 };
-    flags |= if payload.is_some() { PAYLOAD } else { 0 };
-    flags |= if payload.is_some_and(|payload| payload.file_name.is_some()) { FILE_NAME } else { 0 };
-    flags |= if payload.is_some_and(|payload| payload.is_public) { PUBLIC } else { 0 };
-    flags |= if usual { 0 } else { ODD_CLOCK };
-    flags |= if version.more.is_empty() { 0 } else { MORE };
-    bytes.extend_from_slice(&version.stamp.0.to_be_bytes());
-    bytes.extend_from_slice(version.origin.0.as_bytes());
-    bytes.push(flags);
-    write_number(bytes, version.clock.iter().len() as u64 - u64::from(usual));
-    for (node, stamp) in version.clock.iter().filter(|(node, _)| !usual || *node != version.origin) {
+    let Version { stamp, origin, content, clock, shares_second, archive, seal, coordinator, signature, more } = version;
+    let usual = clock.iter().any(|entry| entry == (*origin, *stamp));
+    let optional = flag(ARCHIVE, archive.is_some())
+        | flag(SEAL, seal.is_some())
+        | flag(COORDINATOR, coordinator.is_some())
+        | flag(SIGNATURE, signature.is_some())
+        | flag(MORE, !more.is_empty());
+    bytes.extend_from_slice(&stamp.0.to_be_bytes());
+    bytes.extend_from_slice(origin.0.as_bytes());
+    bytes.push(kind_of(content) | flag(ODD_CLOCK, !usual) | flag(SHARES_SECOND, *shares_second) | flag(HAS_OPTIONAL_FIELDS, optional != 0));
+    write_number(bytes, clock.iter().len() as u64 - u64::from(usual));
+    for (node, stamp) in clock.iter().filter(|(node, _)| !usual || node != origin) {
         bytes.extend_from_slice(node.0.as_bytes());
         bytes.extend_from_slice(&stamp.0.to_be_bytes());
     }
-    if let Some(payload) = payload {
-        bytes.extend_from_slice(&payload.hash.0);
-        bytes.extend_from_slice(&payload.sha256.0);
-        write_number(bytes, payload.size);
-        write_text(bytes, &payload.media_type);
-        payload.file_name.iter().for_each(|name| write_text(bytes, name));
+    match content {
+        Content::Tombstone => {}
+        Content::Payload(payload) => write_payload(bytes, payload),
+        Content::DeleteMarker(marker) => write_json(bytes, marker),
+        Content::Bucket(settings) => write_json(bytes, settings),
     }
-    if let Some(object) = object {
-        write_text(bytes, &object.bucket);
-        write_text(bytes, &object.key);
-        write_map(bytes, &object.headers);
-        write_map(bytes, &object.system_metadata);
+    if optional != 0 {
+        bytes.push(optional);
     }
-    if !version.more.is_empty() {
-        write_map(bytes, &version.more);
+    if let Some(archive) = archive {
+        write_json(bytes, archive);
+    }
+    if let Some(seal) = seal {
+        write_json(bytes, seal);
+    }
+    if let Some(coordinator) = coordinator {
+        bytes.extend_from_slice(coordinator.0.as_bytes());
+    }
+    if let Some(signature) = signature {
+        bytes.extend_from_slice(&signature.0);
+    }
+    if !more.is_empty() {
+        write_json(bytes, more);
     }
 }
 
-fn write_map(bytes: &mut Vec<u8>, map: &BTreeMap<String, String>) {
-    write_number(bytes, map.len() as u64);
-    map.iter().flat_map(|(name, text)| [name, text]).for_each(|text| write_text(bytes, text));
+fn kind_of(content: &Content) -> u8 {
+    match content {
+        Content::Tombstone => TOMBSTONE,
+        Content::Payload(Payload { kind: PayloadKind::Blob(_), .. }) => BLOB,
+        Content::Payload(Payload { kind: PayloadKind::Object(_), .. }) => OBJECT,
+        Content::DeleteMarker(_) => MARKER,
+        Content::Bucket(_) => BUCKET,
+    }
+}
+
+/// The bit if it is set, or else zero.
+pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
+    if is_set { bit } else { 0 }
+}
+
+fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
+    let Payload { hash, sha256, size, media_type, kind } = payload;
+    bytes.extend_from_slice(&hash.0);
+    bytes.extend_from_slice(&sha256.0);
+    write_number(bytes, *size);
+    write_text(bytes, media_type);
+    match kind {
+        PayloadKind::Blob(Blob { file_name, is_public, expires }) => {
+            bytes.push(flag(FILE_NAME, file_name.is_some()) | flag(PUBLIC, *is_public) | flag(EXPIRES, expires.is_some()));
+            if let Some(name) = file_name {
+                write_text(bytes, name);
+            }
+            if let Some(expires) = expires {
+                write_number(bytes, expires.0);
+            }
+        }
+        PayloadKind::Object(object) => write_json(bytes, object),
+    }
+}
+
+fn write_json(bytes: &mut Vec<u8>, value: &impl Serialize) {
+    let json = json::to_bytes(value);
+    write_number(bytes, json.len() as u64);
+    bytes.extend_from_slice(&json);
 }
 
 pub(crate) fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
@@ -154,10 +214,24 @@ impl<'row> Rest<'row> {
         Err(damaged("has a number that overflows 64 bits"))
     }
 
-    pub(crate) fn text(&mut self) -> Result<String, Error> {
+    /// The bytes that follow their length.
+    fn counted(&mut self) -> Result<&'row [u8], Error> {
         let length = usize::try_from(self.number()?).map_err(|_| damaged("is truncated"))?;
-        let bytes = self.take(length)?;
-        std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| damaged("has a string that is not valid UTF-8"))
+        self.take(length)
+    }
+
+    fn json<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
+        serde_json::from_slice(self.counted()?).map_err(|error| damaged(&format!("has a field that cannot be read: {error}")))
+    }
+
+    /// A byte of flags, of which only the `known` ones may be set.
+    fn flags(&mut self, known: u8) -> Result<u8, Error> {
+        let [flags] = self.array()?;
+        if flags & !known == 0 { Ok(flags) } else { Err(damaged("has an unknown flag")) }
+    }
+
+    pub(crate) fn text(&mut self) -> Result<String, Error> {
+        std::str::from_utf8(self.counted()?).map(str::to_owned).map_err(|_| damaged("has a string that is not valid UTF-8"))
     }
 
     pub(crate) fn node(&mut self) -> Result<NodeId, Error> {
@@ -169,42 +243,56 @@ impl<'row> Rest<'row> {
     }
 
     pub(crate) fn version(&mut self) -> Result<Version, Error> {
-        let (stamp, origin, [flags]) = (self.stamp()?, self.node()?, self.array()?);
+        let stamp = self.stamp()?;
+        let origin = self.node()?;
+        let flags = self.flags(KIND | ODD_CLOCK | SHARES_SECOND | HAS_OPTIONAL_FIELDS)?;
         let mut clock = VectorClock::default();
         if flags & ODD_CLOCK == 0 {
             clock.include(origin, stamp);
         }
         for _ in 0..self.number()? {
-            let (node, stamp) = (self.node()?, self.stamp()?);
-            clock.include(node, stamp);
+            clock.include(self.node()?, self.stamp()?);
         }
-        let content = if flags & PAYLOAD == 0 { Content::Tombstone } else { Content::Payload(self.payload(flags)?) };
-        let more = if flags & MORE == 0 { BTreeMap::new() } else { self.map()? };
-        Ok(Version { stamp, origin, content, clock, more })
+        let content = match flags & KIND {
+            TOMBSTONE => Content::Tombstone,
+            BLOB => Content::Payload(self.payload(|rest| rest.blob().map(PayloadKind::Blob))?),
+            OBJECT => Content::Payload(self.payload(|rest| rest.json().map(PayloadKind::Object))?),
+            MARKER => Content::DeleteMarker(self.json()?),
+            BUCKET => Content::Bucket(self.json()?),
+            _ => return Err(damaged("has an unknown kind of content")),
+        };
+        let optional = if flags & HAS_OPTIONAL_FIELDS == 0 { 0 } else { self.flags(ARCHIVE | SEAL | COORDINATOR | SIGNATURE | MORE)? };
+        Ok(Version {
+            stamp,
+            origin,
+            content,
+            clock,
+            shares_second: flags & SHARES_SECOND != 0,
+            archive: if optional & ARCHIVE == 0 { None } else { Some(self.json()?) },
+            seal: if optional & SEAL == 0 { None } else { Some(self.json()?) },
+            coordinator: if optional & COORDINATOR == 0 { None } else { Some(self.node()?) },
+            signature: if optional & SIGNATURE == 0 { None } else { Some(Box::new(Signature(self.array()?))) },
+            more: if optional & MORE == 0 { Default::default() } else { self.json()? },
+        })
     }
 
-    fn payload(&mut self, flags: u8) -> Result<Payload, Error> {
+    fn payload(&mut self, kind: impl FnOnce(&mut Self) -> Result<PayloadKind, Error>) -> Result<Payload, Error> {
         Ok(Payload {
             hash: ContentHash(self.array()?),
             sha256: Sha256Digest(self.array()?),
             size: self.number()?,
             media_type: self.text()?,
-            file_name: if flags & FILE_NAME == 0 { None } else { Some(self.text()?) },
-            object: if flags & OBJECT == 0 { None } else { Some(Arc::new(self.object()?)) },
-            is_public: flags & PUBLIC != 0,
+            kind: kind(self)?,
         })
     }
 
-    fn object(&mut self) -> Result<Object, Error> {
-        Ok(Object { bucket: self.text()?, key: self.text()?, headers: self.map()?, system_metadata: self.map()? })
-    }
-
-    fn map(&mut self) -> Result<BTreeMap<String, String>, Error> {
-        let mut map = BTreeMap::new();
-        for _ in 0..self.number()? {
-            map.insert(self.text()?, self.text()?);
-        }
-        Ok(map)
+    fn blob(&mut self) -> Result<Blob, Error> {
+        let flags = self.flags(FILE_NAME | PUBLIC | EXPIRES)?;
+        Ok(Blob {
+            file_name: if flags & FILE_NAME == 0 { None } else { Some(self.text()?) },
+            is_public: flags & PUBLIC != 0,
+            expires: if flags & EXPIRES == 0 { None } else { Some(WallTime(self.number()?)) },
+        })
     }
 }
 
@@ -214,8 +302,12 @@ fn damaged(how: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
+    use gossip_cdn_protocol::BlobId;
+    use gossip_cdn_protocol::model::admission::Seal;
+    use gossip_cdn_protocol::model::bucket::{BucketConfig, BucketSettings, Incarnation};
+    use gossip_cdn_protocol::model::object::Object;
+    use gossip_cdn_protocol::model::object::archive::{ArchiveLink, DeleteMarker};
+    use gossip_cdn_protocol::model::object::lock::{LockMode, Retention};
     use proptest::prelude::*;
 
     use super::*;
@@ -224,39 +316,49 @@ mod tests {
         prop_oneof![(1..4u128).prop_map(|n| NodeId(Uuid::from_u128(n))), any::<u128>().prop_map(|n| NodeId(Uuid::from_u128(n)))]
     }
 
+    fn kind() -> impl Strategy<Value = PayloadKind> {
+        let blob = (prop::option::of(".{0,200}"), any::<bool>(), any::<Option<u64>>())
+            .prop_map(|(file_name, is_public, expires)| PayloadKind::Blob(Blob { file_name, is_public, expires: expires.map(WallTime) }));
+        let object = any::<(String, String, (String, String), Option<String>)>()
+            .prop_map(|(bucket, key, header, etag)| Object { bucket, key, headers: [header].into(), etag, ..Object::default() }.into());
+        prop_oneof![blob, object]
+    }
+
     fn content() -> impl Strategy<Value = Content> {
-        let payload = (any::<[u8; 32]>(), any::<[u8; 32]>(), any::<u64>(), ".{0,40}", prop::option::of(".{0,200}"));
-        prop_oneof![
-            Just(Content::Tombstone),
-            (payload, any::<Option<(String, String, (String, String), (String, String))>>(), any::<bool>()).prop_map(
-                |((hash, sha256, size, media_type, file_name), object, is_public)| {
-                    let object = object.map(|(bucket, key, header, fact)| {
-                        Arc::new(Object { bucket, key, headers: BTreeMap::from([header]), system_metadata: BTreeMap::from([fact]) })
-                    });
-                    Content::Payload(Payload {
-                        hash: ContentHash(hash),
-                        sha256: Sha256Digest(sha256),
-                        size,
-                        media_type,
-                        file_name,
-                        object,
-                        is_public,
-                    })
-                }
-            ),
-        ]
+        let payload =
+            (any::<[u8; 32]>(), any::<[u8; 32]>(), any::<u64>(), ".{0,40}", kind()).prop_map(|(hash, sha256, size, media_type, kind)| {
+                Content::Payload(Payload { hash: ContentHash(hash), sha256: Sha256Digest(sha256), size, media_type, kind })
+            });
+        let marker = any::<(String, String, u64, bool)>().prop_map(|(bucket, key, written, has_id)| {
+            Content::DeleteMarker(DeleteMarker { bucket, key, written: Stamp(written), has_id }.into())
+        });
+        let bucket = any::<(String, u64, Option<u64>)>().prop_map(|(name, incarnation, max_bytes)| {
+            let config = BucketConfig { max_bytes, ..BucketConfig::default() };
+            Content::Bucket(BucketSettings::new(&name, Incarnation(incarnation), config).into())
+        });
+        prop_oneof![1 => Just(Content::Tombstone), 3 => payload, 1 => marker, 1 => bucket]
     }
 
     /// Includes versions that no node would make: reading must not depend on that.
     fn version() -> impl Strategy<Value = Version> {
         let clock = prop::collection::btree_map(node(), any::<u64>().prop_map(Stamp), 0..5);
         let more = prop::collection::btree_map(".{0,9}", ".{0,40}", 0..3);
-        (any::<u64>(), node(), content(), clock, any::<bool>(), more).prop_map(|(stamp, origin, content, clock, usual, more)| {
+        (any::<u64>(), node(), content(), clock, any::<[bool; 6]>(), more).prop_map(|(stamp, origin, content, clock, flags, more)| {
+            let [usual, shares_second, is_archived, is_sealed, is_ordered, is_signed] = flags;
             let mut clock: VectorClock = clock.into_iter().filter(|(node, _)| !usual || *node != origin).collect();
             if usual {
                 clock.include(origin, Stamp(stamp));
             }
-            Version { stamp: Stamp(stamp), origin, content, clock, more }
+            let signature = Signature([7; 64]);
+            Version {
+                shares_second,
+                archive: is_archived.then_some(ArchiveLink::Of { key: BlobId(origin.0), stamp: Stamp(stamp) }),
+                seal: is_sealed.then(|| Box::new(Seal { writer: origin, period: stamp, made: WallTime(stamp), signature })),
+                coordinator: is_ordered.then_some(origin),
+                signature: is_signed.then(|| Box::new(signature)),
+                more,
+                ..Version::new(Stamp(stamp), origin, content, clock)
+            }
         })
     }
 
@@ -286,6 +388,20 @@ mod tests {
     }
 
     #[test]
+    fn a_row_whose_lock_cannot_be_read_is_an_error_and_not_an_unlocked_object() {
+        let retention = Some(Retention { mode: LockMode::Compliance, until: WallTime(7) });
+        let kind = Object { retention, legal_hold: Some(true), ..Object::new("app", "key") }.into();
+        let payload = Payload { kind, ..crate::fixture::content(b"a", None).payload().unwrap().clone() };
+        let row = row(1, &crate::fixture::write(&Record::default(), 1, 5, Content::Payload(payload)));
+        assert!(record_of(&row).is_ok());
+        for word in ["retention", "COMPLIANCE", "until", "legal_hold", "true"] {
+            let mut spoiled = row.clone();
+            spoiled[row.windows(word.len()).position(|bytes| bytes == word.as_bytes()).unwrap()] ^= 1;
+            assert!(record_of(&spoiled).is_err(), "{word}");
+        }
+    }
+
+    #[test]
     fn a_number_beyond_64_bits_is_an_error() {
         assert_eq!(Rest(&[&[0xff; 9][..], &[1]].concat()).number().unwrap(), u64::MAX);
         assert!(Rest(&[&[0xff; 9][..], &[2]].concat()).number().is_err());
@@ -296,9 +412,6 @@ mod tests {
     fn a_tombstone_takes_34_bytes() {
         let (origin, stamp) = (NodeId(Uuid::from_u128(1)), Stamp(5));
         let clock = VectorClock::from_iter([(origin, stamp)]);
-        assert_eq!(
-            row(1, &Record::from(vec![Version { stamp, origin, content: Content::Tombstone, clock, more: BTreeMap::new() }])).len(),
-            34
-        );
+        assert_eq!(row(1, &Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])).len(), 34);
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Record};
+use gossip_cdn_protocol::{BlobId, Payload, Record};
 use icu_normalizer::DecomposingNormalizerBorrowed;
 use icu_normalizer::properties::CanonicalCombiningClassMapBorrowed;
 use redb::{Key, Value};
@@ -101,24 +101,24 @@ pub(crate) fn update(rows: &mut impl IndexRows, blob: BlobId, old: Option<&Recor
             rows.set(tables::CONFLICTS, &stamp, (), is_there);
             tally(&mut usage.conflicts);
         }
-        let Some(payload) = winner.content.payload() else {
+        if winner.content.is_tombstone() {
             rows.set(tables::TOMBSTONES, &stamp, (), is_there);
             tally(&mut usage.tombstones);
             continue;
-        };
+        }
         tally(&mut usage.live_blobs);
-        if let Some((object, owner)) = payload.object.as_deref().zip(blob.owner()) {
-            let value = objects::index_value(winner.written(), payload, object);
-            if object.is_archived() {
-                rows.set(tables::ARCHIVE, &objects::versions::archive_key(owner, object, winner.written()), &value, is_there);
+        if let Some(((bucket, key), owner)) = winner.content.place().zip(blob.owner()) {
+            let value = objects::index_value(winner);
+            if winner.content.is_archived() {
+                rows.set(tables::ARCHIVE, &objects::versions::archive_key(owner, bucket, key, winner.written()), &value, is_there);
             } else {
-                rows.set(tables::OBJECTS, &objects::index_key(owner, &object.bucket, &object.key), &value, is_there);
+                rows.set(tables::OBJECTS, &objects::index_key(owner, bucket, key), &value, is_there);
             }
             continue;
         }
         rows.set(tables::NEWEST, &stamp, (), is_there);
         rows.set(tables::IDS, blob.0.as_bytes(), (), is_there);
-        for name in BTreeSet::from_iter(indexed_names(payload.file_name.as_deref().unwrap_or_default())) {
+        for name in BTreeSet::from_iter(indexed_names(winner.content.payload().and_then(Payload::file_name).unwrap_or_default())) {
             rows.set(tables::NAMES, &name_key(&name, blob), (), is_there);
         }
     }

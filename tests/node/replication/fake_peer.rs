@@ -5,8 +5,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::VERSION;
-use gossip_cdn_protocol::{ContentHash, NodeId};
+use gossip_cdn_protocol::{BlobId, ContentHash, NodeId};
 use serde_json::{Value, json};
 
 use gossip_cdn_cluster::voice::Voice;
@@ -87,7 +88,8 @@ fn envelope(sender: NodeId, body: &Value) -> Value {
 }
 
 fn record(origin: NodeId, hash: ContentHash, size: usize) -> Value {
-    let content = json!({"hash": hash, "sha256": "00".repeat(32), "size": size, "media_type": "text/plain"});
+    let content =
+        json!({"payload": {"hash": hash, "sha256": "00".repeat(32), "size": size, "media_type": "text/plain", "kind": {"blob": {}}}});
     json!({"id": BLOB, "versions": [{"stamp": STAMP, "origin": origin, "content": content, "clock": {origin.to_string(): STAMP}}]})
 }
 
@@ -258,6 +260,26 @@ fn bad_messages_are_refused_each_in_its_way_and_change_nothing() {
     assert!(counted(&node, "malformed") >= 6, "{}", node.get("/metrics").text());
     assert!(counted(&node, "foreign") >= 2);
     assert!(node.status()["misbehaviour"].to_string().contains("127.0.0.1"), "counted by sender: {}", node.status());
+}
+
+#[test]
+fn a_bucket_whose_access_block_does_not_parse_is_refused_and_does_not_become_public() {
+    let node = Node::alone();
+    let fake = FakePeer::start();
+    let tell = |config: Value| {
+        let mut entry = record(fake.id, ContentHash::of(b""), 0);
+        entry["id"] = json!(BlobId::of_key(OwnerId::FOUNDER, "app", ""));
+        entry["versions"][0]["content"] = json!({"bucket": {"name": "app", "incarnation": 1, "config": config}});
+        fake.post(&node, "rumors", &fake.envelope(json!({"records": [entry]})))
+    };
+    let block = |ignore: Value| json!({"block_acls": true, "ignore_acls": ignore, "block_policy": true, "ignore_policy": true});
+    let empty = node.root();
+    tell(json!({"public": [""], "public_access_block": block("yes".into())})).problem(400);
+    tell(json!({"public": [""], "access_block": block(true.into())})).problem(400);
+    assert_eq!(node.root(), empty);
+
+    assert_eq!(tell(json!({"public": [""], "public_access_block": block(true.into())})).status, 200);
+    eventually("the node has the bucket", || node.root() != empty);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, Server, bootstrap, eventually, send};
 use gossip_cdn_protocol::model::summary::Root;
+use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_protocol::wire::{Envelope, Join, MAX_RECORDS, Program, RecordEntry, VERSION};
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, Member, MemberState, NodeId, Payload, PublicKey, Record, Stamp, Version, WallTime,
@@ -46,12 +47,10 @@ fn record(number: u32) -> RecordEntry {
         sha256: "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855".parse().unwrap(),
         size: 0,
         media_type: "text/plain".to_owned(),
-        file_name: Some(format!("photo {number:06}.txt")),
-        object: None,
-        is_public: false,
+        kind: PayloadKind::Blob(Blob { file_name: Some(format!("photo {number:06}.txt")), ..Blob::default() }),
     });
     let mut versions = Record::default();
-    versions.insert(Version { stamp, origin, content, clock: [(origin, stamp)].into_iter().collect(), more: Default::default() });
+    versions.insert(Version::new(stamp, origin, content, [(origin, stamp)].into_iter().collect()));
     RecordEntry { id: blob_id(number), versions }
 }
 

@@ -63,5 +63,5 @@ fn record(number: u32) -> Record {
     let stamp = Stamp(1_700_000_000_000 << 16 | u64::from(number));
     let mut clock = VectorClock::default();
     clock.include(origin, stamp);
-    Record::from(vec![Version { stamp, origin, content: Content::Tombstone, clock, more: Default::default() }])
+    Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])
 }

@@ -1,15 +1,16 @@
 //! Simulates clients that create, overwrite, delete and restore blobs on random nodes, and records the responses.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::Write;
+use gossip_cdn_protocol::model::bucket::{BucketConfig, BucketSettings, Incarnation};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition, Tag};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::writes::consistency::{CONSISTENCY, EVENTUAL};
-use gossip_cdn_protocol::{BlobId, ContentHash, Payload, Record, Sha256Digest, VersionId};
+use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
+use gossip_cdn_protocol::{BlobId, Content, ContentHash, Payload, Record, Sha256Digest, VersionId};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
@@ -21,6 +22,14 @@ const BUCKET: &str = "bucket";
 pub(crate) const KEYS: [&str; 3] = ["a", "a/b", "c"];
 /// The strong buckets.
 pub static STRONG: LazyLock<[Bucket; 2]> = LazyLock::new(|| ["strong", "brief"].map(Bucket::new));
+
+/// The value of a bucket that exists, in the model of registers.
+pub(crate) const EXISTS: ContentHash = ContentHash([0xb0; 32]);
+
+/// The value that content gives its register: the hash of a payload, [`EXISTS`], or none.
+pub(crate) fn value_of(content: &Content) -> Option<ContentHash> {
+    content.payload().map(|payload| payload.hash).or(content.bucket().map(|_| EXISTS))
+}
 
 /// The GUID of a key in the eventual bucket. The empty key holds its settings.
 pub fn key(name: &str) -> BlobId {
@@ -51,7 +60,12 @@ impl Bucket {
 
     /// To make it, unless it exists.
     pub fn make(&self) -> Wish {
-        Wish::put(Some(self.settings), 0, 0).placed(self.name, "").over(None)
+        self.make_with(BucketConfig::default())
+    }
+
+    /// The same with these settings.
+    pub fn make_with(&self, config: BucketConfig) -> Wish {
+        Wish::make(self.name, config)
     }
 
     /// To remove it, if it is empty.
@@ -99,9 +113,7 @@ impl Wish {
             sha256: Sha256Digest(bytes.hash().0),
             size,
             media_type: "application/octet-stream".into(),
-            file_name: seed.is_multiple_of(3).then(|| format!("{seed}.bin")),
-            object: None,
-            is_public: false,
+            kind: PayloadKind::Blob(Blob { file_name: seed.is_multiple_of(3).then(|| format!("{seed}.bin")), ..Blob::default() }),
         };
         Self::of(blob, Change::Put(payload), Some(bytes))
     }
@@ -113,16 +125,27 @@ impl Wish {
 
     /// To make the eventual bucket, unless it exists.
     pub fn make_bucket() -> Self {
-        let mut wish = Self::put_key("", 0, 0).over(None);
-        if let Change::Put(Payload { object: Some(object), .. }) = &mut wish.write.change {
-            Arc::make_mut(object).system_metadata.insert(CONSISTENCY.to_owned(), EVENTUAL.to_owned());
+        Self::make(BUCKET, BucketConfig { is_eventual: true, ..BucketConfig::default() })
+    }
+
+    fn make(name: &str, config: BucketConfig) -> Self {
+        let settings = BucketSettings::new(name, Incarnation(1), config);
+        Self::of(Some(BlobId::of_key(OwnerId::FOUNDER, name, "")), Change::Configure(settings.into()), None).over(None)
+    }
+
+    /// Changes the object that it stores.
+    pub fn with_object(mut self, change: impl FnOnce(&mut Object)) -> Self {
+        if let Change::Put(payload) = &mut self.write.change
+            && let Some(object) = payload.object_mut()
+        {
+            change(object);
         }
-        wish
+        self
     }
 
     fn placed(mut self, bucket: &str, name: &str) -> Self {
         if let Change::Put(payload) = &mut self.write.change {
-            payload.object = Some(Arc::new(Object::new(bucket, name)));
+            payload.kind = Object::new(bucket, name).into();
         }
         self
     }

@@ -10,7 +10,7 @@ use gossip_cdn_protocol::history::outcome::PinChange;
 use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::wire::{Answer, RecordEntry, Request};
-use gossip_cdn_protocol::{BlobId, ContentHash, Event, Member, NodeId, Persist, Record, Version, VersionId};
+use gossip_cdn_protocol::{BlobId, Content, ContentHash, Event, Member, NodeId, Persist, Record, Version, VersionId};
 
 /// The lines so far. A silent transcript formats nothing and costs nothing.
 #[derive(Debug, Default)]
@@ -179,7 +179,12 @@ impl Transcript {
     }
 
     fn version(&self, version: &Version) -> String {
-        let content = version.content.payload().map_or_else(|| "deleted".into(), |payload| hash(payload.hash));
+        let content = match &version.content {
+            Content::Tombstone => "deleted".into(),
+            Content::Payload(payload) => hash(payload.hash),
+            Content::DeleteMarker(_) => "marker".into(),
+            Content::Bucket(_) => "bucket".into(),
+        };
         format!("{}({content})", self.version_id(version.id()))
     }
 

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::Command;
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::history::tail::Retention;
 use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError};
+use gossip_cdn_protocol::model::bucket::BucketConfig;
+use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
+use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, Digest};
+use gossip_cdn_protocol::model::object::parts::{MAX_PARTS, Parts};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::Kind;
+use gossip_cdn_protocol::{BlobId, Command};
 use gossip_cdn_sim::report::{summary, swarm};
 use gossip_cdn_sim::traps::{BRIEF, TRAPS, newcomer, outlast_the_tail, three_voters};
 use gossip_cdn_sim::world::{Again, Unsynced};
@@ -180,6 +184,34 @@ fn an_only_voter_that_leaves_keeps_the_bytes_of_the_write_that_it_has_just_decid
     world.ask(0, Command::Leave);
     world.run_for(SECOND);
     assert_eq!((world.holds_winner(0, STRONG[0].keys[0]), world.failure()), (true, None));
+}
+
+#[test]
+fn the_checksums_of_ten_thousand_parts_reach_every_node_and_the_archive() {
+    let mut world = network(Retention::default());
+    let bucket = &STRONG[1];
+    write(&mut world, 0, bucket.make_with(BucketConfig { versioning: Some(Versioning::Enabled), ..BucketConfig::default() }));
+    let checksums: Vec<_> =
+        (0..MAX_PARTS).map(|number| Checksum::new(Algorithm::Sha256, Digest(number.to_be_bytes().repeat(16)))).collect();
+    let parts = Parts::new(Some(Algorithm::Sha256), checksums.iter().map(|checksum| (1, Some(checksum))));
+    let upload = |seed| {
+        bucket.put_sized(0, seed, MAX_PARTS.into()).with_object(|object| {
+            object.checksum = Some(checksums[0].clone());
+            object.parts = parts.clone();
+        })
+    };
+    world.expect_derived_versions();
+    let first = world.write_and_wait(1, upload(1)).unwrap().unwrap().version.stamp;
+    write(&mut world, 2, upload(2));
+    world.run_for(SECOND);
+    let archived = BlobId::of_archived(OwnerId::FOUNDER, bucket.name, "a", ObjectVersionId::Stamp(first));
+    for host in 0..3 {
+        for blob in [bucket.keys[0], archived] {
+            let stored = world.record(host, blob).winner().unwrap().object().unwrap().part_list();
+            assert!(stored.iter().map(|part| part.checksum.as_ref()).eq(checksums.iter().map(Some)), "n{host}");
+        }
+    }
+    assert_eq!(world.failure(), None);
 }
 
 /// A node with a bucket and a message, and its restored copy, which is cut off and has written in a history of its own.

@@ -18,7 +18,7 @@ use crate::wire::{Envelope, Introduction, MembersRequest, RecordEntry, Request, 
 fn deleted(n: u8, stamp: u64) -> Record {
     let (origin, stamp) = (member(n, 1, n).id, Stamp(stamp));
     let clock: VectorClock = [(origin, stamp)].into_iter().collect();
-    Record::from(vec![Version { stamp, origin, content: Content::Tombstone, clock, more: Default::default() }])
+    Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])
 }
 
 fn member(n: u8, incarnation: u64, port: u8) -> Member {
@@ -144,9 +144,7 @@ fn put() -> crate::model::condition::Change {
         sha256,
         size: 1,
         media_type: "text/plain".into(),
-        file_name: None,
-        object: None,
-        is_public: false,
+        kind: Default::default(),
     })
 }
 

@@ -22,7 +22,7 @@ use gossip_cdn_protocol::model::condition::{Condition, Precondition, Rejection, 
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Record, Version, VersionId};
 
 use super::{Checker, Made, is_wild};
-use crate::client::Bucket;
+use crate::client::{Bucket, EXISTS, value_of};
 
 /// What a client has asked the log for.
 #[derive(Debug, Clone)]
@@ -73,7 +73,7 @@ impl Log {
     }
 
     fn value(&self, blob: BlobId) -> Option<ContentHash> {
-        Some(self.last(blob)?.content.payload()?.hash)
+        value_of(&self.last(blob)?.content)
     }
 }
 
@@ -109,7 +109,7 @@ impl Checker {
     /// The payload of a blob, `age` versions before the last one that the history has decided.
     pub(crate) fn value(&self, history: NodeId, blob: BlobId, age: usize) -> Option<ContentHash> {
         let (_, version) = self.orders.logs.get(&history)?.versions.get(&blob)?.iter().rev().nth(age)?;
-        Some(version.content.payload()?.hash)
+        value_of(&version.content)
     }
 
     /// A history is founded, over these records.
@@ -241,7 +241,7 @@ impl Checker {
             let covered = self.covered_by(blob, version).filter(|made| all || made.durable || self.is_decided(blob, &made.version));
             let winner = covered.map(|made| &made.version).collect::<Vec<_>>();
             let live = winner.iter().rev().filter(|lower| !winner.iter().rev().any(|upper| upper.dominates(lower)));
-            live.max_by_key(|live| (live.origin.timeline(), live.id())).and_then(|live| Some(live.content.payload()?.hash))
+            live.max_by_key(|live| (live.origin.timeline(), live.id())).and_then(|live| value_of(&live.content))
         };
         let is_modelled = self.is_certain(history, blob, self.orders.logs.get(&history).and_then(|log| log.last(blob)));
         let held = is_modelled || self.has_doubts() || [true, false].into_iter().any(|all| holds(&request.condition, winner(all)));
@@ -262,7 +262,7 @@ impl Checker {
             bucket.filter(|bucket| blob != bucket.settings && log.value(bucket.settings).is_none()).map(|_| Rejection::NoBucket),
             (request.content == Content::Tombstone && value.is_none())
                 .then(|| log.last(blob).map_or(Rejection::Unknown, |last| Rejection::Deleted(last.id()))),
-            (!holds(&request.condition, value)).then_some(Rejection::Unexpected(value)),
+            (!holds(&request.condition, value)).then_some(Rejection::Unexpected(value.filter(|value| *value != EXISTS))),
             (request.condition.empty_bucket().and(bucket))
                 .filter(|bucket| bucket.keys.iter().any(|key| log.value(*key).is_some()))
                 .map(|_| Rejection::BucketNotEmpty),
@@ -319,8 +319,10 @@ impl Checker {
 
     /// Fails if a version would take a key out of its bucket without a delete.
     pub(super) fn check_place(&mut self, host: usize, blob: BlobId, version: &Version) {
-        let Some(payload) = version.content.payload().filter(|_| blob.is_of_key()) else { return };
-        let named = payload.object.as_ref().zip(blob.owner()).map(|(object, owner)| BlobId::of_key(owner, &object.bucket, &object.key));
+        if version.content.is_tombstone() || !blob.is_of_key() {
+            return;
+        }
+        let named = version.content.place().zip(blob.owner()).map(|((bucket, key), owner)| BlobId::of_key(owner, bucket, key));
         self.require(named == Some(blob), || format!("at n{host} the key of {blob} vanishes from its bucket"));
     }
 }

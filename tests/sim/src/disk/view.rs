@@ -32,8 +32,8 @@ impl Store for View {
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
         let platter = self.0.borrow();
         let winners = platter.records().filter(|(key, _)| key.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner());
-        let mut objects = winners.filter_map(|winner| winner.content.payload()?.object.as_deref());
-        Ok(objects.any(|object| object.bucket == bucket && !object.key.is_empty()))
+        let mut places = winners.filter_map(|winner| winner.content.place());
+        Ok(places.any(|(name, key)| name == bucket && !key.is_empty()))
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {

@@ -16,7 +16,7 @@ use rand::seq::IteratorRandom;
 use super::promises::Promise;
 use super::{Event, SECOND, World, micros};
 use crate::checker::Visible;
-use crate::client::{Bucket, KEYS, STRONG, Wish};
+use crate::client::{Bucket, KEYS, STRONG, Wish, value_of};
 
 /// The payloads of these clients have numbers above those of other clients.
 const FIRST_PAYLOAD: u64 = 1 << 40;
@@ -97,7 +97,7 @@ impl World {
             self.coverage.reads += 1;
             self.checker.on_read(number, history, &read.began, &records);
         }
-        self.found.insert(read.call, Ok(records.iter().map(|(_, record)| record.winning_hash()).collect()));
+        self.found.insert(read.call, Ok(records.iter().map(|(_, record)| value_of(&record.winner()?.content)).collect()));
     }
 
     /// A running host of the founder.

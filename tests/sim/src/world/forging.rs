@@ -92,9 +92,9 @@ impl Forger {
         let seed = rng.random_range(0..150);
         let content = match Wish::put(None, seed, size_of(seed)).write.change {
             Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
-            Change::Put(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => Content::Tombstone,
+            Change::Put(_) | Change::Configure(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => Content::Tombstone,
         };
-        let mut version = Version { stamp, origin, content, clock, more: Default::default() };
+        let mut version = Version::new(stamp, origin, content, clock);
         self.credentials.sign_version(blob, &mut version);
         version
     }
@@ -185,7 +185,10 @@ impl World {
         let forger = self.forger.as_ref()?;
         let (id, version) = match (self.rng.random_range(0..4), held.winner().cloned()) {
             (0, Some(real)) => (unused, real),
-            (1, Some(real)) => (blob, Version { more: real.more, ..forger.version(blob, real.origin, stamp, real.clock, &mut self.rng) }),
+            (1, Some(real)) => {
+                let forged = forger.version(blob, real.origin, stamp, real.clock, &mut self.rng);
+                (blob, Version { seal: real.seal, coordinator: real.coordinator, signature: real.signature, ..forged })
+            }
             (2, _) => (blob, forger.version(blob, honest, stamp, held.join(), &mut self.rng)),
             _ => (blob, forger.version(blob, forger.adversary.id, stamp, held.join(), &mut self.rng)),
         };
@@ -217,12 +220,12 @@ impl World {
         let (history, period, adversary) = (replica.founding()?.id, replica.tail().period(), forger.adversary.id);
         let mut version = forger.version(blob, origin, stamp, held.join(), &mut self.rng);
         if let (Content::Payload(forged), Some(real)) = (&mut version.content, held.payloads().next()) {
-            forged.object.clone_from(&real.object);
+            forged.kind.clone_from(&real.kind);
         }
         let own = forger.credentials.seal(origin, (period, self.hosts[victim].now(self.now).wall), blob, &version.content);
-        let seals = [None, None, Some(own), Some(Seal { writer, ..own }), held.winner().and_then(Seal::of)];
+        let seals = [None, None, Some(own), Some(Seal { writer, ..own }), held.winner().and_then(|winner| winner.seal.as_deref().copied())];
         let seal = *seals.choose(&mut self.rng)?;
-        seal.into_iter().for_each(|seal| seal.attach(&mut version));
+        version.seal = seal.map(Box::new);
         forger.credentials.sign_version(blob, &mut version);
         let id = RequestId { blob, name: Uuid::from_u128(self.rng.random()) };
         Some(match self.rng.random_range(0..8) {
@@ -246,7 +249,6 @@ impl World {
                 );
                 let request = WriteRequest {
                     edit: None,
-                    expires: None,
                     id,
                     origin,
                     period,

@@ -95,10 +95,6 @@ impl World {
         self.coverage.slots += 1;
         self.checker.on_chosen(founding.origin(self.hosts[number].network), slot, &outcomes);
         for (outcome, version) in outcomes.versions() {
-            if let Some(settings) = version.content.payload().filter(|payload| payload.is_settings()) {
-                // They have no bytes that a pin could keep.
-                self.checker.endanger(settings.hash);
-            }
             let Some(request) = self.checker.request(outcome.request) else { continue };
             let newest = Newest { founding, version: version.clone(), since: request.began, disks: request.disks.min(voters) };
             self.ordering.newest.insert(outcome.request.blob, newest);
@@ -182,6 +178,6 @@ impl World {
 
 impl Newest {
     fn hash(&self) -> Option<ContentHash> {
-        self.version.content.payload().filter(|payload| !payload.is_settings()).map(|payload| payload.hash)
+        self.version.content.payload().map(|payload| payload.hash)
     }
 }

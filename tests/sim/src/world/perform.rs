@@ -1,6 +1,7 @@
 //! Executes the outputs of a host's protocol core, such as network calls and disk writes, in the simulation.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::history::disk::HistoryChange;
@@ -18,7 +19,7 @@ use super::promises::Promise;
 use super::{BOOTSTRAP_HOST, CHECKED_IN_LARGE_WORLD, CONNECT_TIMEOUT, Event, Generation, JOIN_TIMEOUT};
 use super::{SECOND, SMALL_WORLD, WRITTEN_OUT, World, micros};
 use crate::checker::{self, Cause, Writing};
-use crate::client::{Bucket, Wish};
+use crate::client::{Bucket, Wish, value_of};
 use crate::disk::{Committed, Queued};
 use crate::faults::FaultKind;
 use crate::network::{Half, Parcel};
@@ -128,9 +129,10 @@ impl World {
         let core = self.hosts.get(number)?.core.as_ref()?;
         let before = wish.write.blob.map(|blob| core.records().record(core.records().key(blob)));
         let before = before.and_then(Result::ok).unwrap_or_default();
-        let live = before.winner().and_then(|winner| winner.content.payload()).map(|payload| payload.hash);
+        let live = before.winner().and_then(|winner| value_of(&winner.content));
         let content = match &wish.write.change {
             Change::Put(payload) => Some(Content::Payload(payload.clone())),
+            Change::Configure(settings) => Some(Content::Bucket(Arc::clone(settings))),
             Change::Delete | Change::Edit(_) => Some(Content::Tombstone),
             Change::Restore(version) => before.version(*version).map(|version| version.content.clone()),
         };
@@ -143,6 +145,7 @@ impl World {
             let blob = wish.write.blob.map_or_else(|| "a new blob".into(), transcript::blob);
             let what = match &wish.write.change {
                 Change::Put(payload) => format!("put {} ({} bytes)", transcript::hash(payload.hash), payload.size),
+                Change::Configure(settings) => format!("make bucket {}", settings.name),
                 Change::Delete | Change::Edit(_) => wish.write.change.to_string(),
                 Change::Restore(version) => format!("restore {}", self.transcript.version_id(*version)),
             };

@@ -21,16 +21,12 @@ use rand::RngExt;
 
 use super::{Event, Host, SECOND, World};
 use crate::client::Wish;
-use crate::disk::Bytes;
 use crate::transcript;
 
 /// A seed with placement has this fraction of the seconds and of the writes of another.
 const SHORTER: u64 = 3;
 /// So many blobs are there from the start.
 const EARLY: u64 = 8;
-
-/// The payload of a bucket's settings.
-const NO_BYTES: Bytes = Bytes { seed: 0, size: 0 };
 
 /// What the world knows about placement.
 #[derive(Debug, Default)]
@@ -262,8 +258,6 @@ impl World {
         let most = first.settings.copies.number().filter(|_| is_exact).unwrap_or(usize::MAX);
         here.iter().find_map(|hash| {
             let kept = running.iter().filter(|host| host.disk.platter().keeps(*hash)).count();
-            // A refused write of settings may leave a copy of no bytes.
-            let most = if *hash == NO_BYTES.hash() { usize::MAX } else { most };
             (!(due..=most).contains(&kept)).then(|| format!("{hash} has {kept} kept copies instead of {due}"))
         })
     }

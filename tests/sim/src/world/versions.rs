@@ -10,18 +10,17 @@
 //! 3. The current version of a key is the newest one, unless that is a delete marker.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Barrier, Write};
+use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::condition::Change;
-use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, VERSIONING, Versioning};
-use gossip_cdn_protocol::model::object::edit::{Action, Edit};
-use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, RETENTION, Retention};
+use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
+use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
+use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, Retention};
 use gossip_cdn_protocol::wire::Kind;
-use gossip_cdn_protocol::{Command, ContentHash, Payload, Reply, WallTime};
+use gossip_cdn_protocol::{Command, ContentHash, Reply, Version, WallTime};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 
@@ -52,26 +51,25 @@ struct Clients {
     versions: Vec<Acknowledged>,
 }
 
-fn with_entry(mut wish: Wish, name: &str, value: String) -> Wish {
-    if let Change::Put(Payload { object: Some(object), .. }) = &mut wish.write.change {
-        Arc::make_mut(object).system_metadata.insert(name.to_owned(), value);
-    }
-    wish
-}
-
 fn edit(key: usize, action: Action, clearance: Clearance) -> Wish {
     let edit = Edit { bucket: STRONG[0].name.to_owned(), key: KEYS[key].to_owned(), action, clearance };
     Wish { write: Write { change: Change::Edit(Box::new(edit)), ..STRONG[0].delete(key).write }, bytes: None }
 }
 
 impl World {
+    /// Switches off the model of registers, which does not apply to buckets with versioning.
+    pub fn expect_derived_versions(&mut self) {
+        self.checker.is_subverted = true;
+        self.checker.has_derived_versions = true;
+    }
+
     /// Runs a seed from its beginning to its end.
     pub fn swarm_versions(&mut self) {
-        (self.checker.is_subverted, self.checker.has_derived_versions) = (true, true);
+        self.expect_derived_versions();
         self.founds(0);
         self.acquainted(HOSTS);
         self.run_for(Duration::from_secs(5));
-        self.write_and_wait(0, with_entry(STRONG[0].make(), VERSIONING, Versioning::Enabled.name().to_owned()));
+        self.write_and_wait(0, STRONG[0].make_with(BucketConfig { versioning: Some(Versioning::Enabled), ..BucketConfig::default() }));
         self.write_and_wait(0, STRONG[0].put(0, 0));
         let by_guid = self.write_and_wait(0, Wish::delete(STRONG[0].settings));
         self.checker.require(matches!(by_guid, Some(Err(_))), || "the settings of a bucket with versions were deleted".into());
@@ -128,7 +126,7 @@ impl World {
                 let now = self.ask(host, Command::Barrier(Barrier::Clock)).and_then(|call| self.wait_for(|world| world.reply(call)));
                 let Some(Reply::Barrier(Ok(now))) = now else { return };
                 let action = match self.rng.random_range(0..4) {
-                    0 => Action::Annotate { version: Some(version.id), name: RETENTION.to_owned(), value: None },
+                    0 => Action::Annotate { version: Some(version.id), annotation: Annotation::Retention(None) },
                     _ => Action::Destroy(version.id),
                 };
                 version.is_doomed |= !version.is_locked && matches!(action, Action::Destroy(_));
@@ -142,7 +140,7 @@ impl World {
             (roll, _) => {
                 let (put, lock) = (STRONG[0].put(key, payload), Retention { mode: LockMode::Compliance, until });
                 let hash = put.hash();
-                if roll < 9 { (with_entry(put, RETENTION, lock.to_string()), hash, true) } else { (put, hash, false) }
+                if roll < 9 { (put.with_object(|object| object.retention = Some(lock)), hash, true) } else { (put, hash, false) }
             }
         };
         clients.waiting.extend(self.write(host, wish).map(|call| (call, key, hash, is_locked)));
@@ -171,16 +169,17 @@ impl World {
 
     fn check_versions(&mut self, host: usize, clients: &Clients) {
         let platter = self.hosts[host].disk.platter();
-        let objects: Vec<Object> = platter.records().filter_map(|(_, record)| record.winner()?.object().cloned()).collect();
+        let winners: Vec<Version> = platter.records().filter_map(|(_, record)| record.winner().cloned()).collect();
+        let versions_of = |key| winners.iter().filter(move |version| version.content.place() == Some((STRONG[0].name, key)));
         for Acknowledged { key, id, hash, holders, .. } in clients.versions.iter().filter(|version| !version.is_doomed) {
-            let exists =
-                objects.iter().any(|object| object.key == KEYS[*key] && object.version_id() == *id && object.is_marker() == hash.is_none());
+            let exists = versions_of(KEYS[*key])
+                .any(|version| version.content.version_id() == Some(*id) && version.content.is_marker() == hash.is_none());
             self.checker.require(exists && (hash.is_none() || holders.contains(&host)), || format!("n{host} has lost version {id}"));
         }
         for key in KEYS {
-            let versions = objects.iter().filter(|object| object.key == key);
-            let newest = versions.clone().max_by_key(|object| object.written()).filter(|object| !object.is_marker());
-            let is_right = versions.clone().find(|object| !object.is_archived()).map(Object::version_id) == newest.map(Object::version_id);
+            let newest = versions_of(key).max_by_key(|version| version.written()).filter(|version| !version.content.is_marker());
+            let current = versions_of(key).find(|version| !version.content.is_archived());
+            let is_right = current.map(|version| version.content.version_id()) == newest.map(|version| version.content.version_id());
             self.checker.require(is_right, || format!("at n{host} the current version of {key} is not the newest"));
         }
     }

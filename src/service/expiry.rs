@@ -9,15 +9,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Standing};
 use gossip_cdn_protocol::model::object::edit::{Action, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY};
 use gossip_cdn_protocol::{BlobId, Version, WallTime};
 use gossip_cdn_store::{KeyQuery, ListedObject, Subject};
 
-use super::{Lifecycle, Standing};
 use crate::auth::Principal;
 use crate::buckets::versions::if_unchanged;
-use crate::objects::tags_of;
 use crate::{Error, Service};
 
 /// How often the schedule is read.
@@ -83,8 +82,8 @@ impl Sweep<'_> {
             Subject::Blob(blob) => return Ok(Vec::from_iter(self.examine_blob(*blob).await?.map(|due| (due, subject.clone())))),
             Subject::Key(owner, bucket, key) | Subject::KeysAfter(owner, bucket, key) => (*owner, bucket, key),
         };
-        let rules = self.service.buckets.bucket(bucket)?.and_then(|bucket| bucket.config.document::<Lifecycle>());
-        let Some(rules) = rules.filter(|_| owner == self.service.buckets.owner) else { return Ok(vec![]) };
+        let rules = self.service.buckets.bucket(bucket)?.map(|bucket| bucket.config.lifecycle);
+        let Some(rules) = rules.filter(|rules| !rules.is_empty() && owner == self.service.buckets.owner) else { return Ok(vec![]) };
         let (keys, rest) =
             if matches!(subject, Subject::Key(..)) { (vec![key.clone()], None) } else { self.keys_after(bucket, &rules, key)? };
         let dues = join_all(keys.iter().map(|key| self.examine_key(bucket, &rules, key))).await;
@@ -138,8 +137,8 @@ impl Sweep<'_> {
                 None => continue,
             };
             let Some((blob, version)) = self.service.buckets.version(bucket, key, listed.id)? else { continue };
-            let tags = version.object().map(tags_of).unwrap_or_default();
-            match rules.expiry((key, listed.size, &tags), standing) {
+            let tags = version.object().map(|object| object.tags.clone()).unwrap_or_default();
+            match rules.expiry(key, listed.size, &tags, standing) {
                 // The key has changed since it was listed, which has scheduled it again.
                 Some(_) if version.written() != listed.stamp || place > 0 && blob == self.service.buckets.id(bucket, key) => {}
                 Some((due, _)) if due > self.now => next.push(due),

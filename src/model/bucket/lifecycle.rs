@@ -1,27 +1,26 @@
-//! Lifecycle rules: when the versions and the unfinished uploads of a bucket expire. `expiry` applies them.
+//! Lifecycle rules: when the versions and the unfinished uploads of a bucket expire.
 //!
 //! As in S3, a period ends at the first midnight (UTC) after its full days, and the earliest of several rules applies.
 
-pub(crate) mod expiry;
-
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::object::lock::DAY;
 use serde::{Deserialize, Serialize};
 
-use crate::buckets::documents::Tags;
+use crate::object::Tags;
+use crate::object::lock::DAY;
+use crate::record::json::is_default;
+use crate::time::WallTime;
 
 /// The id of the rule that `bucket set --keep-versions` maintains.
 const KEEP_VERSIONS: &str = "keep-versions";
 
 /// The lifecycle rules of a bucket.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Lifecycle(pub Vec<Rule>);
 
 /// One rule. It covers the versions that meet all of its filters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Rule {
     /// Its name, unique in its bucket.
     pub id: String,
@@ -74,17 +73,18 @@ pub enum Standing {
     Noncurrent(WallTime, usize),
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 fn after(start: WallTime, days: u32) -> WallTime {
     WallTime((start.0 + u64::from(days) * DAY).next_multiple_of(DAY))
 }
 
 impl Lifecycle {
+    /// Whether there is no rule.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// When a version of that key, size and tags expires, and by which rule.
-    pub fn expiry(&self, (key, size, tags): (&str, u64, &Tags), standing: Standing) -> Option<(WallTime, &Rule)> {
+    pub fn expiry(&self, key: &str, size: u64, tags: &Tags, standing: Standing) -> Option<(WallTime, &Rule)> {
         let covers = |rule: &&Rule| {
             rule.tags.iter().all(|(name, value)| tags.0.get(name) == Some(value))
                 && rule.larger_than.is_none_or(|least| size > least)
@@ -94,7 +94,7 @@ impl Lifecycle {
     }
 
     /// When a multipart upload for that key is aborted.
-    pub(crate) fn upload_expiry(&self, key: &str, begun: WallTime) -> Option<WallTime> {
+    pub fn upload_expiry(&self, key: &str, begun: WallTime) -> Option<WallTime> {
         self.rules_for(key).filter_map(|rule| rule.upload_days).min().map(|days| after(begun, days))
     }
 
@@ -147,7 +147,7 @@ mod tests {
             Rule { noncurrent_days: Some(3), noncurrent_kept: Some(2), ..Rule::default() },
         ]);
         let (noon, none) = (WallTime(DAY / 2), Tags::default());
-        for (version, standing, day) in [
+        for ((key, size, tags), standing, day) in [
             (("logs/a", 100, &none), Standing::Current(noon), Some(31)),
             (("logs/a", 101, &none), Standing::Current(noon), Some(8)),
             (("other", 0, &tagged), Standing::Current(noon), Some(3)),
@@ -155,7 +155,11 @@ mod tests {
             (("other", 0, &none), Standing::Noncurrent(noon, 1), None),
             (("other", 0, &none), Standing::Noncurrent(noon, 2), Some(4)),
         ] {
-            assert_eq!(rules.expiry(version, standing).map(|(due, _)| due.0), day.map(|day| day * DAY), "{version:?} {standing:?}");
+            assert_eq!(
+                rules.expiry(key, size, tags, standing).map(|(due, _)| due.0),
+                day.map(|day| day * DAY),
+                "{key} {size} {standing:?}"
+            );
         }
     }
 }

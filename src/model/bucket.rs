@@ -1,0 +1,135 @@
+//! Buckets. The record with the GUID of a bucket's empty key holds its settings.
+//!
+//! Changes of the settings are ordered. They can still be concurrent, after two histories have met or among the nodes
+//! of a guest without a vote. [`BucketSettings::of`] then decides, for the coordinator and the APIs alike:
+//!
+//! 1. A bucket whose winner is a tombstone has no settings, whatever other versions say.
+//! 2. Otherwise the stricter value of each setting applies.
+//! 3. Provisional settings give way to any others, because nobody has chosen them. Only the first bucket of a name has
+//!    provisional settings, so an old public version never opens a later bucket.
+
+pub mod access;
+mod config;
+pub mod cors;
+pub mod lifecycle;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::config::{BucketConfig, SiteSettings};
+use crate::object::{ObjectError, check_place};
+use crate::record::Record;
+use crate::record::json::{self, is_default};
+use crate::time::WallTime;
+
+/// The largest [`BucketConfig`], in bytes of JSON. Most requests read the settings of their bucket.
+pub const MAX_CONFIG: usize = 8 << 10;
+
+/// Distinguishes a bucket from earlier and later ones of the same name. Its creator draws it at random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Incarnation(pub u64);
+
+/// The content of a bucket's record.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BucketSettings {
+    /// The name: see [`crate::object::is_bucket_name`].
+    pub name: String,
+    /// It stays the same until the bucket is removed.
+    pub incarnation: Incarnation,
+    /// When the bucket was created; `None` in the version that creates it, whose stamp tells that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub created: Option<WallTime>,
+    /// Whether this is the first bucket of its name, and was created with the defaults and never changed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_provisional: bool,
+    /// What clients can change.
+    pub config: BucketConfig,
+}
+
+impl BucketSettings {
+    /// The settings of a new bucket.
+    pub fn new(name: &str, incarnation: Incarnation, config: BucketConfig) -> Self {
+        Self { name: name.to_owned(), incarnation, created: None, is_provisional: false, config }
+    }
+
+    /// The settings in force, with the time of creation filled in; `None` if the bucket is unknown or removed.
+    pub fn of(record: &Record) -> Option<Self> {
+        record.winner()?.content.bucket()?;
+        let live = || record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.bucket()?)));
+        let (written, first) = live().min_by_key(|(_, settings)| settings.is_provisional)?;
+        let mut settings = Self { created: Some(first.created.unwrap_or(written)), ..first.clone() };
+        for (_, other) in live().filter(|(_, other)| !other.is_provisional).skip(1) {
+            settings.config = settings.config.restricted_by(&other.config);
+        }
+        settings.config.is_eventual = Self::is_eventual(record);
+        Some(settings)
+    }
+
+    /// Whether a record makes its bucket eventual. Among concurrent versions, strong wins even if it is provisional.
+    pub fn is_eventual(record: &Record) -> bool {
+        let mut live = record.versions().iter().filter_map(|version| version.content.bucket());
+        record.is_live() && live.all(|settings| settings.config.is_eventual)
+    }
+
+    /// Checks the name and the limits.
+    pub fn validate(&self) -> Result<(), ObjectError> {
+        check_place(&self.name, "")?;
+        let has_control = |prefix: &String| prefix.contains(|letter: char| letter.is_ascii_control() && letter != '\t');
+        if json::size(&self.config) > MAX_CONFIG {
+            Err(ObjectError::SettingsTooLarge)
+        } else if self.config.public.iter().any(has_control) {
+            Err(ObjectError::Key)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::NodeId;
+    use crate::object::Tags;
+    use crate::stamp::Stamp;
+    use crate::vector_clock::VectorClock;
+    use crate::version::{Content, Version};
+
+    fn bucket(incarnation: u64, is_public: bool) -> BucketSettings {
+        let mut config = BucketConfig::default();
+        config.set_public("", is_public);
+        BucketSettings::new("app", Incarnation(incarnation), config)
+    }
+
+    /// The settings in force if these versions are concurrent, and the last one wins.
+    fn resolved(versions: &[Option<&BucketSettings>]) -> Option<BucketSettings> {
+        let mut record = Record::default();
+        for (number, settings) in (1..).zip(versions) {
+            let origin = NodeId::from_public_key(&[number; 32]);
+            let stamp = Stamp::at(WallTime(number.into()));
+            let content = settings.map_or(Content::Tombstone, |settings| Content::Bucket(settings.clone().into()));
+            record.insert(Version::new(stamp, origin, content, VectorClock::from_iter([(origin, stamp)])));
+        }
+        BucketSettings::of(&record)
+    }
+
+    #[test]
+    fn provisional_settings_give_way_to_chosen_ones() {
+        let provisional = BucketSettings { is_provisional: true, ..bucket(2, false) };
+        let expected = BucketSettings { created: Some(WallTime(1)), ..bucket(1, true) };
+        assert_eq!(resolved(&[Some(&bucket(1, true)), Some(&provisional)]), Some(expected));
+    }
+
+    #[test]
+    fn an_old_public_version_opens_neither_a_removed_bucket_nor_a_later_one() {
+        assert_eq!(resolved(&[Some(&bucket(1, true)), None]), None);
+        let later = resolved(&[Some(&bucket(1, true)), Some(&bucket(2, false))]).unwrap();
+        assert_eq!(later.incarnation, Incarnation(2));
+        assert!(!later.config.is_public(""));
+    }
+
+    #[test]
+    fn settings_beyond_the_limit_are_refused() {
+        let config = BucketConfig { tags: Tags([("name".to_owned(), "x".repeat(MAX_CONFIG))].into()), ..BucketConfig::default() };
+        assert_eq!(BucketSettings::new("app", Incarnation(1), config).validate(), Err(ObjectError::SettingsTooLarge));
+    }
+}

@@ -1,0 +1,205 @@
+//! The settings of a bucket that clients can change, and what they allow.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::access::{Policy, PublicAccessBlock};
+use super::cors::CorsRules;
+use super::lifecycle::Lifecycle;
+use crate::object::Tags;
+use crate::object::archive::Versioning;
+use crate::object::lock::LockSettings;
+use crate::record::json::is_default;
+
+/// The settings of a bucket. By default it is private and strong, and has no rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BucketConfig {
+    /// The key prefixes under which everybody may read objects. The empty prefix covers the whole bucket.
+    #[serde(skip_serializing_if = "is_default")]
+    pub public: BTreeSet<String>,
+    /// Whether everybody may also list the public objects, and download them as a zip archive.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_listable: bool,
+    /// Whether whoever may upload an object may also make it public.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allows_public_uploads: bool,
+    /// The policy as it was set. See [`Self::policy_in_force`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub policy: Option<Policy>,
+    /// The public access block as it was set. See [`Self::access_block`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub public_access_block: Option<PublicAccessBlock>,
+    /// The CORS rules, which replace the node's own headers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cors: Option<CorsRules>,
+    /// Present if the bucket is served by its releases.
+    #[serde(skip_serializing_if = "is_default")]
+    pub site: Option<SiteSettings>,
+    /// The most bytes that the bucket may hold.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_bytes: Option<u64>,
+    /// The most objects that the bucket may hold.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_objects: Option<u64>,
+    /// Whether each node reads and writes the objects on its own, instead of in the order of the log.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_eventual: bool,
+    /// Whether the bucket keeps versions; `None` if it never has.
+    #[serde(skip_serializing_if = "is_default")]
+    pub versioning: Option<Versioning>,
+    /// Present if its objects can be locked.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lock: Option<LockSettings>,
+    /// The longest retention that anybody may give a version, in days from the time of the request.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_retention_days: Option<u16>,
+    /// The lifecycle rules.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lifecycle: Lifecycle,
+    /// Whether a client has asked for encryption by default. The disks provide it, for all buckets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub wants_encryption: bool,
+    /// The tags of the bucket.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tags: Tags,
+}
+
+/// The settings of a bucket that is a web site with releases.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SiteSettings {
+    /// Its host names at all nodes of the owner. `*.example.org` stands for the names of its previews.
+    pub domains: BTreeSet<String>,
+}
+
+impl BucketConfig {
+    /// Whether everybody may read the object `key`, and so every object whose key starts with `key`.
+    pub fn is_public(&self, key: &str) -> bool {
+        self.has_public_prefix(key) && !self.access_block().ignore_acls
+            || self.policy_in_force().read.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether a public prefix covers the key, whatever the policy and the public access block say.
+    pub fn has_public_prefix(&self, key: &str) -> bool {
+        self.public.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether everybody may list the keys that start with `prefix`.
+    pub fn may_all_list(&self, prefix: &str) -> bool {
+        let Policy { list, list_exactly, .. } = self.policy_in_force();
+        self.is_listable && self.has_public_prefix(prefix) && !self.access_block().ignore_acls
+            || list.iter().any(|allowed| prefix.starts_with(allowed))
+            || list_exactly.iter().any(|allowed| allowed == prefix)
+    }
+
+    /// The prefixes under which everybody may read, by the settings or by the policy.
+    pub fn public_prefixes(&self) -> BTreeSet<String> {
+        self.public.iter().chain(&self.policy_in_force().read).filter(|prefix| self.is_public(prefix)).cloned().collect()
+    }
+
+    /// The policy in force. It is empty if there is none, or if the public access block suspends it.
+    pub fn policy_in_force(&self) -> &Policy {
+        static EMPTY: Policy = Policy { text: String::new(), read: Vec::new(), list: Vec::new(), list_exactly: Vec::new() };
+        self.policy.as_ref().filter(|_| !self.access_block().ignore_policy).unwrap_or(&EMPTY)
+    }
+
+    /// The public access block in force. By default it blocks nothing.
+    pub fn access_block(&self) -> PublicAccessBlock {
+        self.public_access_block.unwrap_or_default()
+    }
+
+    /// Whether every write adds a version.
+    pub fn keeps_versions(&self) -> bool {
+        self.versioning == Some(Versioning::Enabled)
+    }
+
+    /// Whether the bytes or the objects are limited.
+    pub fn has_quota(&self) -> bool {
+        self.max_bytes.is_some() || self.max_objects.is_some()
+    }
+
+    /// Makes everything under a prefix public or private. A wider prefix that is public stays public.
+    pub fn set_public(&mut self, prefix: &str, is_public: bool) {
+        self.public.retain(|held| !held.starts_with(prefix));
+        if is_public && !self.has_public_prefix(prefix) {
+            self.public.insert(prefix.to_owned());
+        }
+        // A bucket that is made public again later must not be listable by surprise.
+        self.is_listable &= !self.public.is_empty();
+    }
+
+    /// Resolves concurrent changes. What opens the bucket needs both, and what protects it needs only one. The other
+    /// settings are those of `self`.
+    pub(super) fn restricted_by(self, other: &Self) -> Self {
+        let is_in_both = |prefix: &&String| self.has_public_prefix(prefix) && other.has_public_prefix(prefix);
+        let public = self.public.union(&other.public).filter(is_in_both).cloned().collect();
+        Self {
+            public,
+            is_listable: self.is_listable && other.is_listable,
+            allows_public_uploads: self.allows_public_uploads && other.allows_public_uploads,
+            policy: self.policy.filter(|policy| other.policy.as_ref() == Some(policy)),
+            public_access_block: self.public_access_block.into_iter().chain(other.public_access_block).reduce(PublicAccessBlock::or),
+            cors: self.cors,
+            site: self.site.filter(|site| other.site.as_ref() == Some(site)),
+            max_bytes: self.max_bytes.into_iter().chain(other.max_bytes).min(),
+            max_objects: self.max_objects.into_iter().chain(other.max_objects).min(),
+            is_eventual: self.is_eventual && other.is_eventual,
+            versioning: self.versioning.max(other.versioning),
+            lock: self.lock.or(other.lock),
+            max_retention_days: self.max_retention_days.into_iter().chain(other.max_retention_days).min(),
+            lifecycle: self.lifecycle,
+            wants_encryption: self.wants_encryption || other.wants_encryption,
+            tags: self.tags,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn public(prefix: &str) -> BucketConfig {
+        let mut config = BucketConfig::default();
+        config.set_public(prefix, true);
+        config
+    }
+
+    #[test]
+    fn a_concurrent_change_of_the_quota_does_not_make_a_private_bucket_public_again() {
+        let limited = BucketConfig { max_bytes: Some(9), is_listable: true, ..public("") };
+        for narrowed in [BucketConfig::default(), public("img/")] {
+            let expected = BucketConfig { max_bytes: Some(9), ..narrowed.clone() };
+            assert_eq!(limited.clone().restricted_by(&narrowed), expected);
+            assert_eq!(narrowed.restricted_by(&limited), expected);
+        }
+        assert_eq!(BucketConfig { max_bytes: Some(100), ..limited.clone() }.restricted_by(&limited), limited);
+    }
+
+    #[test]
+    fn a_concurrent_change_removes_no_access_block_versioning_or_lock() {
+        let protected = BucketConfig {
+            public_access_block: Some(PublicAccessBlock { ignore_acls: true, ..PublicAccessBlock::default() }),
+            versioning: Some(Versioning::Enabled),
+            lock: Some(LockSettings::default()),
+            ..BucketConfig::default()
+        };
+        let open = BucketConfig {
+            public_access_block: Some(PublicAccessBlock::default()),
+            versioning: Some(Versioning::Suspended),
+            allows_public_uploads: true,
+            ..BucketConfig::default()
+        };
+        for other in [open, BucketConfig::default()] {
+            assert_eq!(protected.clone().restricted_by(&other), protected);
+            assert_eq!(other.restricted_by(&protected), protected);
+        }
+    }
+
+    #[test]
+    fn a_public_prefix_opens_only_the_keys_under_it() {
+        let config = public("img/");
+        assert_eq!(["img/a", "img/", "img", "", "a/img/"].map(|key| config.is_public(key)), [true, true, false, false, false]);
+    }
+}
