@@ -67,7 +67,7 @@ fn write_messages(store: &Store, founding: Founding, file: &mut impl Write) -> i
         let page = page.map_err(io::Error::other)?;
         let Some((last, _)) = page.last() else { return Ok(count) };
         after = last.index;
-        for (place, message) in page.into_iter().filter(|(_, message)| !message.is_internal()) {
+        for (place, message) in page {
             serde_json::to_writer(&mut *file, &describe_message(message, Some(place), me))?;
             file.write_all(b"\n")?;
             count += 1;

@@ -152,7 +152,11 @@ fn read_manifest(backup: &Path, is_previous: bool) -> Result<Manifest, RestoreEr
         .map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
     let why = match found {
         Some(manifest) if manifest.format == Snapshot::FORMAT => return Ok(manifest),
-        Some(Manifest { release, .. }) => format!("was written by release {release}, whose format differs; restore it with that release"),
+        Some(Manifest { format, release, .. }) => format!(
+            "has the backup format {format}, but this release reads only format {}; nothing was changed. Restore it with the build \
+             that wrote it (release {release})",
+            Snapshot::FORMAT
+        ),
         None if is_previous && is_backup(backup) => "has no earlier backup than its last; omit --previous".to_owned(),
         None if is_backup(backup) => "has no complete backup, because its first run was interrupted".to_owned(),
         None if Store::is_new(backup) => "is not a backup".to_owned(),

@@ -102,9 +102,6 @@ pub(crate) fn of_removal(error: ForgetError, id: NodeId) -> Error {
 pub(crate) fn of_message(error: SayError) -> Error {
     match error {
         SayError::Full(why) => Error::Busy(1, format!("This node cannot accept messages at the moment: {why}.")),
-        SayError::Reserved => {
-            Error::Invalid("reserved-type", "This media type is reserved for internal messages; choose another one.".to_owned())
-        }
         SayError::KeyTaken => Error::KeyTaken,
         SayError::Store(error) => Error::Store(error),
     }

@@ -2,9 +2,6 @@
 //!
 //! Lists are paginated with a cursor, `<index>.<node id>`, which is a position in this node's delivery order. Nodes may
 //! deliver causal messages in different orders, so a cursor is not valid at other nodes.
-//!
-//! The log of an older node may contain conditional writes as internal messages. Clients never see these messages,
-//! because they contain object keys that may be private.
 
 pub(crate) mod stream;
 
@@ -242,10 +239,7 @@ fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: N
     let page = history.page(after, limit)?;
     let last = page.last().map_or(after, |(place, _)| place.index);
     let next = (last < history.size().messages).then(|| cursor(last, me));
-    Ok((
-        page.into_iter().filter(|(_, message)| !message.is_internal()).map(|(place, message)| describe(message, Some(place), me)).collect(),
-        next,
-    ))
+    Ok((page.into_iter().map(|(place, message)| describe(message, Some(place), me)).collect(), next))
 }
 
 async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Error> {
@@ -253,7 +247,7 @@ async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeI
     // Ask the core, not the store: an ordered message of another node waits in memory only.
     let page = service.driver.undelivered(after, limit).await?;
     let next = page.last().map(|message| message.id.to_string());
-    Ok((page.into_iter().filter(|message| !message.is_internal()).map(|message| describe(message, None, me)).collect(), next))
+    Ok((page.into_iter().map(|message| describe(message, None, me)).collect(), next))
 }
 
 /// Shows one message.
@@ -271,9 +265,8 @@ pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>)
     let history = service.driver.history().await?;
     let found = history.map(|history| history.find(id)).transpose()?.flatten();
     let found = found.or(undelivered.map(|message| (message, None)));
-    let (message, place) = found
-        .filter(|(message, _)| !message.is_internal())
-        .ok_or_else(|| Error::NotFound("unknown-message", format!("This node does not know any message with the id {id}.")))?;
+    let (message, place) =
+        found.ok_or_else(|| Error::NotFound("unknown-message", format!("This node does not know any message with the id {id}.")))?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(describe(message, place, me)))
 }
 

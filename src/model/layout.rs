@@ -60,7 +60,7 @@ impl FromStr for CopyCount {
 
 text_serde!(CopyCount);
 
-/// The settings of a network. The default is what networks from before placement have.
+/// The settings of a network. With the default, every node keeps everything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NetworkSettings {
     /// 0 at the founding. A change takes the milliseconds since 1970, or the next number if that is greater.

@@ -294,8 +294,6 @@ pub enum Standing {
 pub enum SayError {
     /// Too many messages wait to be delivered, or the node is joining a history.
     Full(Full),
-    /// Only nodes send messages of this media type.
-    Reserved,
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
     /// The disk failed.

@@ -39,7 +39,7 @@ const JSON: u8 = 1;
 /// Describes a complete backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The format of the node's data folder, which is also that of the dump.
+    /// The format of the dump.
     pub format: u32,
     /// The release that the node ran.
     pub release: String,

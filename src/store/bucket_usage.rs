@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};
-use redb::{Durability, Error, ReadableDatabase as _};
+use redb::Error;
 use uuid::Uuid;
 
 use crate::objects::index_key;
-use crate::tables::{self, encoding};
+use crate::tables;
 use crate::view::{Changes, View};
-use crate::{Store, opening, reading};
+use crate::{Store, reading};
 
 /// The bytes that every write costs in addition to its content and its texts. This is roughly what the record and the
 /// index rows of an empty object occupy on each node.
@@ -159,25 +159,6 @@ impl UsageChanges {
     }
 }
 
-/// Creates and fills the table in one transaction, if the folder is older than the table. This reads all records once.
-pub(crate) fn count_if_missing(database: &redb::Database, view: &View) -> Result<(), Error> {
-    if !matches!(database.begin_read()?.open_table(tables::BUCKET_USAGE.definition), Err(redb::TableError::TableDoesNotExist(_))) {
-        return Ok(());
-    }
-    let mut all = UsageChanges::default();
-    for row in view.range(tables::RECORDS, ..)? {
-        let (key, row) = row?;
-        all.note(tables::key_of(key.value()).blob, None, &encoding::record_of(row.value())?);
-    }
-    opening::change(database, Durability::Immediate, |transaction| {
-        let mut table = transaction.open_table(tables::BUCKET_USAGE.definition)?;
-        for (key, counters) in all.0 {
-            table.insert(key.as_slice(), counters)?;
-        }
-        Ok(())
-    })
-}
-
 /// The costs of the unfinished multipart uploads at this node.
 #[derive(Default)]
 pub(crate) struct Unfinished {
@@ -315,24 +296,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_counters_are_rebuilt_in_an_older_folder_and_after_a_corrupt_record() {
+    async fn the_counters_are_rebuilt_after_a_corrupt_record() {
         let mut fixture = Fixture::new();
         for key in ["a", "b", "c"] {
             put(&fixture, OWNER, key, &Record::default(), 1, object(key, 100)).await;
         }
-        for objects in [3, 2] {
-            fixture.fill_tables().await;
-            let transaction = fixture.store.shared.database.begin_write().unwrap();
-            if objects == 3 {
-                assert!(transaction.delete_table(tables::BUCKET_USAGE.definition).unwrap());
-            } else {
-                let key = tables::key_bytes(fixture.store.key(BlobId::of_key(OWNER, "app", "a")));
-                transaction.open_table(tables::RECORDS.definition).unwrap().insert(&key, &b"corrupt"[..]).unwrap();
-            }
-            transaction.commit().unwrap();
-            fixture = fixture.reopened();
-            assert_eq!(usage(&fixture), (objects, objects * (EMPTY + 100)));
-        }
+        fixture.fill_tables().await;
+        let transaction = fixture.store.shared.database.begin_write().unwrap();
+        let key = tables::key_bytes(fixture.store.key(BlobId::of_key(OWNER, "app", "a")));
+        transaction.open_table(tables::RECORDS.definition).unwrap().insert(&key, &b"corrupt"[..]).unwrap();
+        transaction.commit().unwrap();
+        fixture = fixture.reopened();
+        assert_eq!(usage(&fixture), (2, 2 * (EMPTY + 100)));
     }
 
     #[tokio::test]

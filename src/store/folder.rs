@@ -38,9 +38,7 @@ use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 11;
-/// The oldest format that this release opens. It upgrades such a folder.
-const OLDEST_FORMAT: u32 = 8;
+pub(super) const FORMAT: u32 = 12;
 
 /// Why a store does not open.
 #[derive(Debug, thiserror::Error)]
@@ -65,8 +63,8 @@ pub enum OpenError {
     },
     /// Its format is from before the first release.
     #[error(
-        "the data folder {} has the pre-release format {found}, which is no longer supported; choose an empty folder \
-         with --data, and the node will fetch the data from the other nodes",
+        "the data folder {} was written by a development build, in format {found}, which this release cannot read; nothing was \
+         changed. Start a new network in an empty folder (--data), and copy the files from the old build through its API",
         .dir.display()
     )]
     OlderFormat {
@@ -100,12 +98,6 @@ pub enum OpenError {
          choose an empty folder with --data"
     )]
     NotEmpty,
-    /// It belongs to a closed network whose members did not sign their claims.
-    #[error(
-        "the data folder belongs to a closed network that an earlier release created; to upgrade the network, start \
-         one node with --closed and pass its new invitation to the other nodes with --join (blobs and messages are kept)"
-    )]
-    OlderNetwork,
     /// The node cannot replace its key.
     #[error(
         "--new-key works only for members of a closed network, and at most {MAX_SUCCESSORS} times per node; `gossip-cdn restore --in-place` gives this node a new identity and keeps its blobs"
@@ -165,13 +157,13 @@ impl Folder {
             Err(TryLockError::Error(source)) => return Err(OpenError::Io { path, source }),
         }
         // Check again: another process may have written a format file between the first check and the lock.
-        let format = check(dir, cluster)?;
+        let has_format_file = check(dir, cluster)?;
         let folder = Self { dir: dir.to_owned(), next: AtomicU64::new(0), faults, _lock: lock };
         at(dir, folder.empty_tmp())?;
         at(dir, folder.make_payload_dirs())?;
         at(dir, make_dir(&folder.dir.join("partial")))?;
         at(dir, make_dir(&folder.uploads()))?;
-        if format != Some(FORMAT) {
+        if !has_format_file {
             at(dir, folder.write_format_file(cluster))?;
         }
         Ok(folder)
@@ -444,25 +436,25 @@ impl Folder {
     }
 }
 
-/// Checks the format file. Returns the format, or `None` if there is no such file.
-fn check(dir: &Path, cluster: &str) -> Result<Option<u32>, OpenError> {
+/// Checks the format file. Returns whether there is one.
+fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
     let path = format_file_path(dir);
     let json = match fs::read(&path) {
         Ok(json) => json,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(source) => return Err(OpenError::Io { path, source }),
     };
     let format_file: FormatFile = at(&path, serde_json::from_slice(&json).map_err(io::Error::from))?;
     if format_file.format > FORMAT {
         return Err(OpenError::NewerFormat { dir: dir.to_owned(), found: format_file.format, ours: FORMAT });
     }
-    if format_file.format < OLDEST_FORMAT {
+    if format_file.format < FORMAT {
         return Err(OpenError::OlderFormat { dir: dir.to_owned(), found: format_file.format });
     }
     if format_file.cluster != cluster {
         return Err(OpenError::OtherCluster { found: format_file.cluster, wanted: cluster.to_owned() });
     }
-    Ok(Some(format_file.format))
+    Ok(true)
 }
 
 /// The cluster that an existing folder belongs to.

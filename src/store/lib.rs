@@ -18,7 +18,7 @@
 //! | module | subject |
 //! |---|---|
 //! | `folder` | the layout of the data folder, its lock and its format file; direct I/O; fault injection |
-//! | `opening` | startup, crash recovery, and the upgrade of older folders |
+//! | `opening` | startup and crash recovery |
 //! | `database` | the database file, the read-only degraded mode, and the return of free pages to the disk |
 //! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
 //! | `journal` | the write-ahead log |
@@ -224,26 +224,22 @@ pub struct Usage {
     /// Deleted blobs.
     pub tombstones: u64,
     /// Blobs with several live versions, deleted or not.
-    #[serde(default)]
     pub conflicts: u64,
     /// Payloads here.
     pub payloads: u64,
     /// Bytes of these payloads.
     pub payload_bytes: u64,
     /// Missing payloads whose copy here was damaged.
-    #[serde(default)]
     pub damaged: u64,
     /// The payloads here that are cache.
-    #[serde(default)]
     pub cached: u64,
     /// Bytes of these payloads.
-    #[serde(default)]
     pub cached_bytes: u64,
     /// For each guest, the bytes of the live versions whose GUIDs name it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<OwnerId, u64>,
     /// What is in the remote tier, if the folder has one. Those payloads count as here.
-    #[serde(default, skip_serializing_if = "Option::is_none", rename = "vault")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteUsage>,
 }
 

@@ -12,8 +12,6 @@
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
 //!    error are never written. The payloads of running uploads are not deleted.
 
-mod upgrade;
-
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
@@ -49,7 +47,7 @@ use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
-use super::{Identity, OpenError, Options, Shared, Usage, bucket_usage, history, multipart, reserve, unless_damaged};
+use super::{Identity, OpenError, Options, Shared, Usage, history, multipart, reserve, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -208,7 +206,7 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     }
     let key = known.unwrap_or_else(|| blake3::derive_key("gossip-cdn 2026 journal of the message history", &options.fresh_key));
     let sequence = if known.is_some() { tables::journaled(&db.begin_read()?)? } else { 0 };
-    let (mut journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults.clone())?;
+    let (journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults.clone())?;
     if !is_there {
         folder.sync()?;
     }
@@ -219,26 +217,14 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
             Ok(())
         })?;
     }
-    let (mut bytes, mut rows) = (bodies.iter().map(|body| body.len() as u64).sum(), Memtable::default());
+    let bytes = bodies.iter().map(|body| body.len() as u64).sum();
+    let rows = Memtable::default();
     (sequence..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
-    if upgrade::is_due(db)? {
-        upgrade::apply(db, &std::mem::take(&mut rows), journal.sequence())?;
-        journal.restart();
-        bytes = 0;
-    }
     tables::require_all(&db.begin_read()?)?;
-    tables::add_missing(db, tables::RETAINED_VERSIONS)?;
-    tables::add_missing(db, tables::SLICES)?;
-    tables::add_missing(db, tables::ARCHIVE)?;
-    tables::add_missing(db, tables::SCHEDULE)?;
     let recent = Memtables::of(rows, journal.sequence());
     let view = || recent.view(|| Ok(db.begin_read()?));
     let checked = rows::check(view, hasher)?;
-    let mut is_right = checked.damaged.is_empty();
-    if is_right {
-        bucket_usage::count_if_missing(db, &view()?)?;
-        is_right = checked.matches_indexes(&view()?)?;
-    }
+    let is_right = checked.damaged.is_empty() && checked.matches_indexes(&view()?)?;
     let Checked { damaged, summary, .. } = checked;
     let counts =
         DamageCounts { records: damaged.len() as u64, indexes: u64::from(!is_right && damaged.is_empty()), ..DamageCounts::default() };
@@ -321,8 +307,6 @@ fn check_entry(rows: &View, identity: &Identity, options: &Options) -> Result<Re
     let usage: Usage = rows.meta(tables::USAGE)?.unwrap_or_default();
     let brings_blobs = usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::CREDENTIALS)?;
     Ok(match &identity.node_credentials {
-        // It must not become a node of an open network unasked.
-        None if rows.has(tables::META, tables::OLDER_CREDENTIALS)? => Err(OpenError::OlderNetwork),
         Some(node_credentials) if brings_blobs && node_credentials.admission.owner() != OwnerId::FOUNDER => Err(OpenError::NotEmpty),
         Some(_) | None => Ok(()),
     })
@@ -388,6 +372,7 @@ mod tests {
     use super::super::Store;
     use super::super::fixture::{Fixture, blob, content, files, noise, options, persist, start, write};
     use super::*;
+    use crate::folder::FORMAT;
 
     fn refused(dir: &Path, options: Options) -> OpenError {
         Store::open(dir, options).err().unwrap()
@@ -420,17 +405,17 @@ mod tests {
         assert_eq!(snapshot(dir.path()), before);
 
         let format_file = dir.path().join("store.json");
-        std::fs::write(&format_file, r#"{"format": 12, "whatever": []}"#).unwrap();
+        std::fs::write(&format_file, format!(r#"{{"format": {}, "whatever": []}}"#, FORMAT + 1)).unwrap();
         let before = snapshot(dir.path());
         let newer = refused(dir.path(), options());
-        assert!(matches!(newer, OpenError::NewerFormat { found: 12, ours: 11, .. }), "{newer}");
+        assert!(matches!(newer, OpenError::NewerFormat { found, ours: FORMAT, .. } if found == FORMAT + 1), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
-        std::fs::write(&format_file, r#"{"format": 7, "cluster": "test"}"#).unwrap();
+        std::fs::write(&format_file, r#"{"format": 11, "cluster": "test"}"#).unwrap();
         let before = snapshot(dir.path());
         let older = refused(dir.path(), options());
-        assert!(matches!(older, OpenError::OlderFormat { found: 7, .. }), "{older}");
-        assert!(older.to_string().contains("--data"), "{older}");
+        assert!(matches!(older, OpenError::OlderFormat { found: 11, .. }), "{older}");
+        assert!(["development build", "nothing was changed", "--data"].iter().all(|text| older.to_string().contains(text)), "{older}");
         assert_eq!(snapshot(dir.path()), before);
     }
 

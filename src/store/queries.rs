@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use gossip_cdn_protocol::history::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
+use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::layout::keeping::{LocalCopy, Names, Space};
-use gossip_cdn_protocol::model::layout::{Layout, NetworkSettings};
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::sketch::SketchHasher;
@@ -148,8 +148,7 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn layout(&self) -> Result<Layout, StoreError> {
-        let older = || Layout { settings: Some(NetworkSettings::default()), ..Layout::default() };
-        Ok(reading(|| self.shared.view()?.meta(tables::LAYOUT))?.unwrap_or_else(older))
+        Ok(reading(|| self.shared.view()?.meta(tables::LAYOUT))?.unwrap_or_default())
     }
 
     fn payload_bytes(&self) -> Result<u64, StoreError> {

@@ -15,10 +15,9 @@ use bytes::Bytes;
 use gossip_cdn_protocol::history::outcome::{Pin, RequestId};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
-use redb::{Durability, Error, Key, ReadTransaction, ReadableDatabase as _, TableDefinition, TableError, Value, WriteTransaction};
+use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
 use uuid::Uuid;
 
-use crate::opening;
 use crate::remote::ObjectName;
 use crate::view::View;
 
@@ -63,12 +62,9 @@ macro_rules! tables {
             Ok(())
         }
 
-        /// Fails if a table is missing. An empty replacement would hide that its rows are lost. Only the tables
-        /// that older folders lack may be missing: [`BUCKET_USAGE`] is rebuilt, and [`add_missing`] creates the others.
+        /// Fails if a table is missing. An empty replacement would hide that its rows are lost.
         pub(super) fn require_all(transaction: &ReadTransaction) -> Result<(), Error> {
-            $(if ![BUCKET_USAGE.number, RETAINED_VERSIONS.number, SLICES.number, ARCHIVE.number, SCHEDULE.number].contains(&$name.number) {
-                transaction.open_table($name.definition)?;
-            })*
+            $(transaction.open_table($name.definition)?;)*
             Ok(())
         }
 
@@ -92,7 +88,7 @@ macro_rules! tables {
 
 tables! {
     /// Record key to the row of the record: see [`encoding`].
-    0 RECORDS: &[u8; 24] => &[u8], "records_v2";
+    0 RECORDS: &[u8; 24] => &[u8], "records_v3";
     /// Live blobs by the stamp of their winner.
     1 NEWEST: &[u8; 24] => (), "live_by_stamp_v1";
     /// Live blobs by the file name of their winner, and by the words in it: see [`indexes`]. Blobs without a name have
@@ -169,14 +165,6 @@ tables! {
     35 SCHEDULE: &[u8] => (), "schedule_v1";
 }
 
-/// Creates a table in a folder that is older than it.
-pub(super) fn add_missing<K: Key, V: Value>(database: &redb::Database, table: StoreTable<K, V>) -> Result<(), Error> {
-    if !matches!(database.begin_read()?.open_table(table.definition), Err(TableError::TableDoesNotExist(_))) {
-        return Ok(());
-    }
-    opening::change(database, Durability::Immediate, |transaction| Ok(transaction.open_table(table.definition).map(drop)?))
-}
-
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {
     let number = table.number;
     for row in view.range(table, ..)? {
@@ -187,7 +175,7 @@ fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: 
 }
 
 /// Puts rows into the table with that definition.
-pub(super) fn put_into<K: Key, V: Value>(
+fn put_into<K: Key, V: Value>(
     transaction: &WriteTransaction,
     definition: TableDefinition<'static, K, V>,
     rows: &mut dyn Iterator<Item = Row>,
@@ -208,13 +196,11 @@ pub(super) const SECRET: &str = "secret";
 pub(super) const INCARNATION: &str = "incarnation";
 /// In [`META`]: the node's place in a closed network, JSON.
 pub(super) const CREDENTIALS: &str = "admission";
-/// In [`META`]: the same in a format from before nodes signed their claims. It is not read.
-pub(super) const OLDER_CREDENTIALS: &str = "papers";
 /// In [`META`]: the addresses that were introduced by hand and never answered, JSON.
 pub(super) const CONTACTS: &str = "contacts";
 /// In [`META`]: the ledger of access keys, JSON.
 pub(super) const LEDGER: &str = "access-keys";
-/// In [`META`]: the layout, JSON. A folder from before placement has none.
+/// In [`META`]: the layout, JSON.
 pub(super) const LAYOUT: &str = "layout";
 /// In [`META`]: the counters of [`super::Usage`], JSON.
 pub(super) const USAGE: &str = "usage";

@@ -42,7 +42,6 @@ pub(super) struct Question {
 pub(super) struct Answer {
     pub(super) is_ordering: bool,
     /// Whether it pauses after a failed order.
-    #[serde(default)]
     pub(super) is_paused: bool,
     /// Its key and its chain.
     pub(super) pem: Option<String>,

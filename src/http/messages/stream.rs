@@ -87,11 +87,6 @@ impl Source for Following {
             }
             for (place, message) in read {
                 self.after = place.index;
-                if message.is_internal() {
-                    // A long run of these must not hold up the worker.
-                    tokio::task::coop::consume_budget().await;
-                    continue;
-                }
                 let message = describe(message, Some(place), self.me);
                 let data = serde_json::to_string(&message).unwrap_or_default();
                 self.page.push_back(Event { id: message.cursor, name: "message", data });

@@ -30,7 +30,6 @@ pub struct Founding {
     /// The node that founded it.
     pub founder: NodeId,
     /// The nodes that vote in its first epoch beside the founder.
-    #[serde(default)]
     pub others: [Option<NodeId>; 2],
     /// For a history that a recovery founded: the first history of its line, and its own timeline, which is at least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -26,9 +26,6 @@ use crate::model::version::MAX_TEXT;
 
 /// Largest body of a message, in bytes.
 pub const MAX_BODY: usize = 64 << 10;
-/// The media type under which earlier releases logged conditional writes. Such messages have no effect any more, and
-/// clients can neither send nor read them.
-pub const INTERNAL_MEDIA_TYPE: &str = "application/vnd.gossip-cdn.conditional-write";
 /// Most origins of one history. This version does not support networks in which more nodes send messages.
 pub const MAX_ORIGINS: usize = 10_000;
 /// Most names in a frontier: the newest message of each origin, and the origin's last ordered one. Usually there are 0
@@ -205,11 +202,6 @@ pub enum MessageError {
 }
 
 impl Message {
-    /// Whether a node sent it for its own ends, so that clients must not see it.
-    pub fn is_internal(&self) -> bool {
-        self.media_type == INTERNAL_MEDIA_TYPE
-    }
-
     /// An upper bound, a little too high, for the bytes that it takes in a call to another node. Calls are filled by
     /// it. A body of control characters takes six times its own size.
     pub fn length(&self) -> usize {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::calls::{ClientCall, PeerCall, PersistId};
 use crate::history::disk::HistoryChange;
-use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
+use crate::history::message::{Channel, MessageId};
 use crate::history::replica::{Effect, HistoryPurpose, Replica, World};
 use crate::history::rpc::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::io::{AdoptError, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayError, Standing};
@@ -258,9 +258,6 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_say(&mut self, now: Now, call: ClientCall, say: Say, out: &mut Outbox) {
-        if say.media_type == INTERNAL_MEDIA_TYPE {
-            return out.push(Output::Reply(call, Reply::Say(Err(SayError::Reserved))));
-        }
         if self.history.is_joining() && self.history_clients.held.len() < MAX_HELD {
             self.history_clients.held.push_back((call, say));
             return;

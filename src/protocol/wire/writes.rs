@@ -152,7 +152,6 @@ pub struct LastVote {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u64>,
     /// The time on the receiver's clock.
-    #[serde(default)]
     pub time: WallTime,
 }
 

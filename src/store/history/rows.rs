@@ -73,7 +73,6 @@ pub(crate) struct HistoryState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lacks: Option<u64>,
     /// No slot of outcomes up to this one is left. The next cut begins here, and need not pass over deleted rows.
-    #[serde(default)]
     pub(super) cut: u64,
     /// The epoch in force after the last decided slot.
     pub(super) epoch: Option<Epoch>,

@@ -6,7 +6,7 @@
 //! get a page of its own.
 //!
 //! 1. A payload is its slices in the order of their numbers, followed by its rest. So a reader does not depend on how it
-//!    was cut, and an uncut payload from format 9 is valid.
+//!    was cut.
 //! 2. Every small payload has a rest, which may be empty.
 
 use bytes::Bytes;
@@ -112,19 +112,5 @@ mod tests {
             fixture.persist(&[(blob, &write(&record, 1, 9, Content::Tombstone))]).await;
         }
         assert_eq!(pages(&fixture).await, 0);
-    }
-
-    #[tokio::test]
-    async fn an_uncut_payload_of_an_older_folder_is_read() {
-        let (fixture, bytes) = (Fixture::new(), noise(20_000, 1));
-        let (hash, upload) = (ContentHash::of(&bytes), fixture.upload(&bytes).await);
-        fixture.persist(&[(blob(1), &write(&Record::default(), 1, 5, content(&bytes, None)))]).await;
-        fixture.fill_tables().await;
-        let transaction = fixture.store.shared.database.begin_write().unwrap();
-        transaction.delete_table(tables::SLICES.definition).unwrap();
-        transaction.open_table(tables::INLINE.definition).unwrap().insert(&hash.0, &bytes[..]).unwrap();
-        transaction.commit().unwrap();
-        drop(upload);
-        assert!(fixture.reopened().bytes(hash) == Some(bytes));
     }
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
 
 use gossip_cdn_cluster::{Answer, Events, Network, Node, alive, eventually, noise, send, try_send};
-use gossip_cdn_protocol::history::message::INTERNAL_MEDIA_TYPE;
 
 use crate::api::expected::{PATH, etag};
 
@@ -143,7 +142,6 @@ fn a_repeated_request_gets_its_first_answer_also_after_a_restart() {
 fn conditional_writes_are_no_messages_and_leave_no_gap_between_them() {
     let node = Node::alone();
     assert_eq!(node.put_with(PATH, &[ONLY_NEW], b"secret").status, 201);
-    node.post_with("/messages?channel=ordered", &[("content-type", INTERNAL_MEDIA_TYPE)], b"{}").problem(400);
     assert_eq!(node.post_with("/messages?channel=ordered", &[], b"public").json()["sequence"], 1);
     assert_eq!(node.get("/messages").json()["messages"][0]["body"], "public");
     assert_eq!(node.status()["history"]["messages"], 1);

@@ -134,6 +134,23 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
 }
 
 #[test]
+fn a_backup_of_an_older_format_is_refused_and_nothing_is_written() {
+    let node = Node::alone();
+    let folder = TempDir::new().unwrap();
+    let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
+    back_up(&node, &dir, &[]).expect(0);
+    let path = dir.join("backup.json");
+    let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    manifest["format"] = 9.into();
+    std::fs::write(&path, manifest.to_string()).unwrap();
+
+    let before = files(folder.path());
+    let said = restore(&dir, &data).expect(2).said;
+    assert!(said.contains("has the backup format 9") && said.contains("Restore it with the build that wrote it"), "{said}");
+    assert_eq!(files(folder.path()), before);
+}
+
+#[test]
 fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
     let (network, folder) = (Network::placed(1, &[0, 10_000_000]), TempDir::new().unwrap());
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
