@@ -81,8 +81,11 @@ fn check_api_host(request: &HttpRequest, guards: &Guards, worker: &cache::Worker
         return Ok(());
     }
     guard::check_host(request.head())?;
-    let has_sites = request.app_data::<Data<Service>>().is_none_or(|service| !service.sites.is_empty());
-    if (has_sites || worker.cache.has_origins()) && request.path() != "/healthz" {
+    let sites = request.app_data::<Data<Service>>().map(|service| &service.sites);
+    if let Some(sites) = sites.filter(|_| worker.cache.has_origins()) {
+        sites.on_hosting();
+    }
+    if sites.is_none_or(|sites| sites.has_hosted()) && request.path() != "/healthz" {
         guards.hosts.check_reserved(request.head())?;
     }
     Ok(())

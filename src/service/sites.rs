@@ -55,6 +55,8 @@ pub struct Sites {
     names: RwLock<BTreeMap<String, String>>,
     /// Lets a node without sites skip the lock.
     has_names: AtomicBool,
+    /// Whether this node has had a site or an origin since its start.
+    has_hosted: AtomicBool,
     heads: Parsed<SiteHead>,
     releases: Parsed<LoadedRelease>,
     /// By the hashes of both files.
@@ -81,8 +83,9 @@ fn parsed<T>() -> Parsed<T> {
 
 impl Sites {
     pub(crate) fn new(settings: &Settings) -> Self {
-        let (names, has_names) = (RwLock::new(settings.sites.clone()), (!settings.sites.is_empty()).into());
-        Self { names, has_names, heads: parsed(), releases: parsed(), rules: parsed() }
+        let has_names = !settings.sites.is_empty();
+        let names = RwLock::new(settings.sites.clone());
+        Self { names, has_names: has_names.into(), has_hosted: has_names.into(), heads: parsed(), releases: parsed(), rules: parsed() }
     }
 
     /// What the host name that `host` gives leads to. It is called only if there are sites, and returns lowercase.
@@ -94,9 +97,15 @@ impl Sites {
         site(host.clone(), None).or_else(|| host.split_once('.').and_then(|(label, rest)| site(format!("*.{rest}"), Some(label))))
     }
 
-    /// Whether no host name leads to a bucket.
-    pub fn is_empty(&self) -> bool {
-        !self.has_names.load(Ordering::Relaxed)
+    /// Notes that other people's scripts may run under some host names of this node.
+    pub fn on_hosting(&self) {
+        self.has_hosted.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this node has had a site or an origin since its start. Removing one does not take back what its scripts
+    /// have read.
+    pub fn has_hosted(&self) -> bool {
+        self.has_hosted.load(Ordering::Relaxed)
     }
 
     /// The bucket of each name at this node.
@@ -143,6 +152,9 @@ impl Service {
     /// Reads the names in the settings of all buckets again.
     pub fn refresh_domains(&self) -> Result<(), StoreError> {
         let names = self.domains()?;
+        if !names.is_empty() {
+            self.sites.on_hosting();
+        }
         self.sites.has_names.store(!names.is_empty(), Ordering::Relaxed);
         *self.sites.names.write() = names;
         Ok(())
@@ -169,6 +181,12 @@ impl Service {
             }
         }
         Ok(names)
+    }
+
+    /// Whether the script of a site or an origin may have run under that host name.
+    pub(crate) fn may_have_hosted(&self, host: &str) -> bool {
+        let is_reserved = !host.contains('.') || self.is_own_name(host);
+        self.sites.find(|| Some(host.to_owned())).is_some() || self.sites.has_hosted() && !is_reserved
     }
 
     fn is_own_name(&self, name: &str) -> bool {

@@ -4,8 +4,8 @@
 //!    backup.
 //! 2. No node stores a session. Its id names the parent and the expiry time, and its secret is a keyed hash of that id
 //!    under the parent's secret. So it works wherever the parent does, and ends when the parent is revoked or changed.
-//! 3. The id also names the host at which the session began. The session ends if a site gets that name, because the
-//!    site's scripts can read what the browser has stored there.
+//! 3. The id also names the host at which the session began. Unless that is one of the node's own names, the session
+//!    ends when the node gets a site or an origin, whose scripts could read what the browser has stored there.
 //! 4. Signing out revokes a session in the ledger, like a shared link.
 
 use gossip_cdn_platform::clock;
@@ -100,7 +100,7 @@ impl Service {
             return Ok(Err(Invalid::Expired(session.until)));
         }
         let (ledger_id, until) = (session.ledger_id(), session.until);
-        let is_exposed = self.sites.find(|| Some(session.host.to_owned())).is_some();
+        let is_exposed = self.may_have_hosted(session.host);
         if is_exposed || self.driver.look(move |node, _| node.ledger().is_revoked(ledger_id, until)).await? {
             return Ok(Err(Invalid::Revoked));
         }

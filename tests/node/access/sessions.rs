@@ -72,4 +72,16 @@ fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
     assert!(works(&node, &exposed));
     assert_eq!(node.as_admin("PATCH", "/-/buckets/blog?site=true&domain=*.example.org").status, 200);
     assert!(!works(&node, &exposed) && works(&node, &other));
+    assert_eq!(node.as_admin("PATCH", "/-/buckets/blog?remove_domain=*.example.org").status, 200);
+    assert!(!works(&node, &exposed), "removing the site does not bring back what its scripts have read");
+}
+
+#[test]
+fn a_session_ends_when_an_origin_takes_the_name_at_which_it_began() {
+    let mut node = Node::locked();
+    let exposed = key_in(&node.ask_with(ROOT, "POST", "/-/sessions", &[("host", "files.example.org")], Some(b"")));
+    let other = begin(&node, ROOT);
+    node.server.terminate();
+    node.restart_with(&["--origin", "files.example.org=http://127.0.0.1:9"]);
+    assert!(!works(&node, &exposed) && works(&node, &other));
 }
