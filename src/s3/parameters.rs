@@ -12,6 +12,8 @@
 pub(crate) mod elements;
 pub(crate) mod table;
 
+use actix_web::http::Method;
+
 use super::buckets::encryption;
 use super::errors::{ApiError, api_error};
 use super::{Call, validation};
@@ -123,11 +125,16 @@ fn is_s3_word(call: &Call, name: &str, value: &str) -> bool {
         return true;
     }
     let is_word = name.len() > 2 && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    if call.request.method().is_safe() { is_word && value.is_empty() && validation::has_s3_marks(&call.request) } else { is_word }
+    let is_selector = value.is_empty() && name.len() > 2 && name.starts_with(|letter: char| letter.is_ascii_lowercase());
+    if call.request.method().is_safe() { is_selector && validation::has_s3_marks(&call.request) } else { is_word || is_selector }
 }
 
 /// Checks the parameters that any operation may have.
 fn check_common(call: &Call) -> Result<(), ApiError> {
+    // A server that ignores this header takes a part of an object for the whole (RFC 9110 section 14.5).
+    if call.request.method() == Method::PUT && call.parameter("uploadId").is_none() && call.header("content-range").is_some() {
+        return Err(unsupported("header", "Content-Range"));
+    }
     for name in ["x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"] {
         if call.wish(name).is_some_and(|owner| Some(owner) != call.owner().id.as_deref()) {
             return Err(api_error!(AccessDenied, "The bucket owner does not match the expected owner in the request."));

@@ -15,6 +15,7 @@ use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::request::authorization::credential;
 
 use super::errors::{ApiError, api_error};
+use super::parameters::table::has_query_word;
 use super::{Call, seconds};
 
 /// Parameters that only S3 clients send.
@@ -34,7 +35,16 @@ pub(super) fn parameters(request: &HttpRequest) -> impl Iterator<Item = (Cow<'_,
 
 /// Whether an S3 client sent the request, or a browser that is about to send one.
 pub fn is_s3(request: &HttpRequest) -> bool {
-    has_s3_marks(request) || bucket_in_host(request).is_some() || bucket_of_form(request).is_some()
+    has_s3_marks(request) || bucket_in_host(request).is_some() || bucket_of_form(request).is_some() || writes_subresource(request)
+}
+
+/// Whether a request changes a part of an object, as `DELETE /BUCKET/KEY?tagging` does. The native API would ignore the
+/// word, and delete the whole object.
+fn writes_subresource(request: &HttpRequest) -> bool {
+    !request.method().is_safe()
+        && !request.path().starts_with("/-/")
+        && split(request.path()).is_some()
+        && parameters(request).any(|(name, value)| value.is_empty() && has_query_word(&name))
 }
 
 /// Whether a request has a header or a query parameter that only S3 clients send.

@@ -64,7 +64,15 @@ class Parameters(WithBucket):
             for method in "GET", "PUT", "DELETE":
                 self.assertEqual(self.ask(method, "?futureThing=", url=url), "NotImplemented", (method, url))
         self.assertEqual(self.ask("DELETE", "?future-option=1"), "NotImplemented")
+        self.assertEqual([self.ask("PUT", "?tagging2="), self.ask("DELETE", "?tags_v2=")], ["NotImplemented"] * 2)
         self.assertEqual(self.read(), BODY)
+
+    def test_a_part_of_an_object_is_not_taken_for_the_whole(self):
+        self.a.s3.put_object(**self.at, Body=BODY, Tagging="a=1")
+        self.assertEqual(self.ask("PUT", "", {"Content-Range": "bytes 1-1/3"}, b"x"), "NotImplemented")
+        plain = {"Authorization": "Basic " + base64.b64encode(f"{KEY}:{SECRET}".encode()).decode()}
+        self.assertEqual(send("DELETE", self.url + "?tagging", None, plain).status, 204)
+        self.assertEqual((self.read(), self.a.s3.get_object_tagging(**self.at)["TagSet"]), (BODY, []))
 
     def test_harmless_additions_pass(self):
         headers = dict.fromkeys(["X-Amzn-Trace-Id", "traceparent", "amz-sdk-request", "x-amz-user-agent", "x-amz-api-version"], "1")

@@ -9,6 +9,9 @@ use quick_xml::events::Event;
 use super::{Parameter, Parameters, Place, all, unsupported};
 use crate::errors::{ApiError, api_error};
 
+/// How the names of the elements end that hold a number.
+const NUMBERS: [&str; 8] = ["Days", "Initiation", "Number", "Seconds", "Size", "Than", "Versions", "Years"];
+
 /// Refuses a document with anything but the declared elements. `s3s` checks the name of its root element.
 pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> {
     let declared: Vec<&Parameter> = all(parameters).filter(|parameter| parameter.place == Place::Element).collect();
@@ -38,6 +41,7 @@ pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> 
             }
             Event::End(_) => {
                 let path = open.pop().unwrap_or_default();
+                check_number(&path, &text)?;
                 match declared.iter().find(|element| element.name == path) {
                     Some(element) => element.check_value(&text)?,
                     None => check_blank(&text)?,
@@ -53,6 +57,14 @@ pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> 
             Event::Eof => return Ok(()),
         }
     }
+}
+
+/// `s3s` reads a number up to its first other character, so `1 000` days would be one day.
+fn check_number(path: &str, text: &str) -> Result<(), ApiError> {
+    if NUMBERS.iter().any(|ending| path.ends_with(ending)) && text.trim().parse::<i64>().is_err() {
+        return Err(api_error!(MalformedXML, "{path} must be a whole number."));
+    }
+    Ok(())
 }
 
 /// Whether `path` is `ancestor`, or is below it.
@@ -96,6 +108,15 @@ mod tests {
         ] {
             let xml = format!("<?xml version=\"1.0\"?>\n<LifecycleConfiguration><Rule>{filter}</Rule></LifecycleConfiguration>");
             assert_eq!(verdict("PutBucketLifecycleConfiguration", &xml), expected, "{filter}");
+        }
+    }
+
+    /// `s3s` 0.14.1 reads each of the malformed numbers as 1.
+    #[test]
+    fn a_number_is_read_whole_or_refused() {
+        for (days, expected) in [("1000", "accepted"), ("1 000", "MalformedXML"), ("1e3", "MalformedXML"), ("1,000", "MalformedXML")] {
+            let xml = format!("<LifecycleConfiguration><Rule><Expiration><Days>{days}</Days></Expiration></Rule></LifecycleConfiguration>");
+            assert_eq!(verdict("PutBucketLifecycleConfiguration", &xml), expected, "{days}");
         }
     }
 

@@ -294,7 +294,7 @@ pub(crate) fn of(operation: &str) -> Parameters {
 }
 
 /// Whether any operation of S3 has that name in its query, whatever its case.
-pub(super) fn has_query_word(name: &str) -> bool {
+pub(crate) fn has_query_word(name: &str) -> bool {
     let declared = TABLE.iter().flat_map(|(_, parameters)| parameters.iter().copied().flatten());
     let words = declared.filter(|parameter| parameter.place == Place::Query).map(|parameter| parameter.name);
     words.chain(OTHER_WORDS.split(' ')).any(|word| word.eq_ignore_ascii_case(name))
