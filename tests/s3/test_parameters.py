@@ -84,6 +84,14 @@ class Parameters(WithBucket):
         link = client(self.a.url, signature_version="s3").generate_presigned_url("get_object", self.at)
         self.assertEqual(send("GET", link + "&version=3").status, 200)
 
+    def test_the_habits_of_minios_sdks_pass(self):
+        """minio-dotnet repeats the upload's headers with each part, and minio-py 7.2.20 writes `MFADelete`."""
+        upload = self.a.s3.create_multipart_upload(**self.at, Metadata={"a": "b"})["UploadId"]
+        repeated = {"x-amz-meta-a": "b", "x-amz-acl": "private"}
+        self.assertEqual(self.ask("PUT", f"?partNumber=1&uploadId={quote(upload, safe='')}", repeated, BODY), 200)
+        body = b"<VersioningConfiguration><Status>Enabled</Status><MFADelete>Disabled</MFADelete></VersioningConfiguration>"
+        self.assertEqual(self.ask("PUT", "?versioning=", (), body, url=f"{self.a.url}/{self.bucket}"), 200)
+
     def test_a_plain_link_may_have_any_query_that_s3_has_not_taken(self):
         self.a.s3.put_object(**self.at, ACL="public-read")
         for query, status in ("download", 200), ("id=3", 200), ("annotation", 501):

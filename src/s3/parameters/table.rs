@@ -39,7 +39,10 @@ const TABLE: &[(&str, Parameters)] = &[
     ("PutObjectTagging", &[&[query("tagging"), VERSION], CHECKSUM, TAGS]),
     ("DeleteObjectTagging", &[&[query("tagging"), VERSION]]),
     ("GetBucketVersioning", &[&[query("versioning")]]),
-    ("PutBucketVersioning", &[&[query("versioning"), element("Status"), element("MfaDelete").only(&["Disabled", "Enabled"])], CHECKSUM]),
+    (
+        "PutBucketVersioning",
+        &[&[query("versioning"), element("Status"), element("MfaDelete").only(&["Disabled", "Enabled"])], CHECKSUM, MINIO_MFA],
+    ),
     ("GetObjectLockConfiguration", &[&[query("object-lock")]]),
     ("PutObjectLockConfiguration", &[&[query("object-lock")], CHECKSUM, LOCK_SETTINGS]),
     ("GetObjectRetention", &[&[query("retention"), VERSION]]),
@@ -60,11 +63,11 @@ const TABLE: &[(&str, Parameters)] = &[
     ("DeleteObjects", &[&[query("delete"), BYPASS], CHECKSUM, DELETIONS]),
     ("CreateMultipartUpload", &[&[query("uploads"), CHECKSUM_TYPE], NEW_OBJECT, ALGORITHM]),
     // Some clients repeat the upload's type of checksum with each part.
-    ("UploadPart", &[&[UPLOAD, query("partNumber"), no_effect("x-amz-checksum-type")], CHECKSUM, FRAMES]),
-    ("UploadPartCopy", &[&[UPLOAD, query("partNumber"), header("x-amz-copy-source-range")], ALGORITHM, SOURCE]),
+    ("UploadPart", &[&[UPLOAD, query("partNumber"), no_effect("x-amz-checksum-type")], CHECKSUM, FRAMES, REPEATED]),
+    ("UploadPartCopy", &[&[UPLOAD, query("partNumber"), header("x-amz-copy-source-range")], ALGORITHM, SOURCE, REPEATED]),
     ("ListParts", &[&[UPLOAD, query("max-parts"), query("part-number-marker")]]),
     ("AbortMultipartUpload", &[&[UPLOAD]]),
-    ("CompleteMultipartUpload", &[&[UPLOAD, CHECKSUM_TYPE, header("x-amz-mp-object-size")], CHECKSUM, PARTS]),
+    ("CompleteMultipartUpload", &[&[UPLOAD, CHECKSUM_TYPE, header("x-amz-mp-object-size")], CHECKSUM, PARTS, REPEATED]),
 ];
 
 /// The other names in S3's queries. They belong to operations that a node does not have.
@@ -72,6 +75,11 @@ const OTHER_WORDS: &str = "abac accelerate analytics annotation annotation-prefi
     intelligent-tiering inventory logging max-annotation-results max-directory-buckets metadataAnnotationTable \
     metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable metrics notification ownershipControls \
     part renameObject replication requestPayment restore select select-type session torrent website";
+
+/// MinIO's SDK for .NET repeats the headers with which an upload has begun in its later requests.
+const REPEATED: &[Parameter] = &[no_effect("x-amz-meta-"), no_effect("x-amz-acl")];
+/// MinIO's SDK for Python spells the element like this.
+const MINIO_MFA: &[Parameter] = &[element("MFADelete").only(&["Disabled"])];
 
 /// What any request may have.
 pub(super) const COMMON: &[Parameter] = &[
