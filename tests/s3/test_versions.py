@@ -171,6 +171,20 @@ class Locks(WithVersions):
             until = self.b.s3.head_object(**self.at)["ObjectLockRetainUntilDate"]
             self.assertTrue(earliest < until < in_days(least + 0.002), until)
 
+    def test_an_upload_that_is_kept_open_does_not_escape_stricter_settings(self):
+        self.set_default(mode="GOVERNANCE", days=1)
+        uploads = []
+        for rights, lock in ("write", locked("GOVERNANCE", 1)), ("write,lock", locked("COMPLIANCE", 365)):
+            s3 = self.key_that_may(rights)
+            upload = self.at | {"UploadId": s3.create_multipart_upload(**self.at, **lock)["UploadId"]}
+            uploads.append((s3, upload, s3.upload_part(**upload, PartNumber=1, Body=b"late")["ETag"]))
+        self.set_default(mode="COMPLIANCE", days=30)
+        command(self.a, "bucket", "set", self.bucket, "--max-retention", "40d")
+        for s3, upload, tag in uploads:
+            parts = {"Parts": [{"PartNumber": 1, "ETag": tag}]}
+            self.refused("AccessDenied", s3.complete_multipart_upload, **upload, MultipartUpload=parts)
+        self.assertEqual(self.keys(), [])
+
     def test_no_key_exceeds_the_longest_retention_of_a_bucket(self):
         self.assertIn("max-retention=90d", command(self.a, "bucket", "set", self.bucket, "--max-retention", "90d"))
         self.put(b"kept", **locked("COMPLIANCE", 90))

@@ -50,16 +50,20 @@ fn default_retention(config: &BucketConfig, now: WallTime) -> Option<Retention> 
 }
 
 impl Buckets {
-    /// Removes the retention of an upload if the default one ends later, unless the author has the lock right. The
-    /// version then gets the default. Otherwise a key could shorten the retention by delaying the end of its upload.
+    /// Checks the retention of an upload again when it ends, because the bucket's settings may have changed meanwhile.
+    ///
+    /// If the author lacks the lock right and the default retention ends later, the version gets the default. Otherwise
+    /// a key could shorten the retention by delaying the end of its upload.
     pub(crate) fn enforce_default_retention(&self, author: &Principal, object: &mut Arc<Object>) -> Result<(), Error> {
         let Some(own) = object.retention else { return Ok(()) };
+        let Some(bucket) = self.bucket(&object.bucket)? else { return Ok(()) };
+        let now = (self.wall)();
         if author.check(Right::Lock, Resource::Object(self.owner, &object.bucket, &object.key)).is_ok() {
-            return Ok(());
-        }
-        let default = self.bucket(&object.bucket)?.and_then(|bucket| default_retention(&bucket.config, (self.wall)()));
-        if default.is_some_and(|default| default.mode == own.mode && default.until > own.until) {
+            check_length(&bucket.config, own, now)?;
+        } else if default_retention(&bucket.config, now).is_some_and(|default| default.mode == own.mode && default.until > own.until) {
             Arc::make_mut(object).retention = None;
+        } else {
+            check_without_right(&bucket.config, own, now)?;
         }
         Ok(())
     }
