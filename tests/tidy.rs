@@ -41,7 +41,7 @@ const RETIRED: &[(&str, &str)] = &[
 ];
 
 /// The programs that the first tier of tests may run: curl, and those that every Unix has.
-const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "uname"];
+const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "sh", "uname"];
 
 const MAX_FILES: usize = 24;
 const MAX_LINES: usize = 700;
