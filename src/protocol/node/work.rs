@@ -50,9 +50,11 @@ impl<S: Store> Node<S> {
         }
         let call = OwnCall(self.ids.next());
         let is_callback = matches!(purpose, Purpose::Callback(..));
+        // The limit on calls to unverified addresses is against forged messages, and an operator waits for this answer.
+        let is_for_operator = matches!(purpose, Purpose::Introduction(_, Some(_)));
         self.calls.insert(call, purpose);
         // No other node listens to one that was expelled.
-        if self.expelled.is_none() && self.membership.may_call(&target, is_callback) {
+        if self.expelled.is_none() && (self.membership.may_call(&target, is_callback) || is_for_operator) {
             out.push(Output::Call(call, target, self.envelope(request)));
         } else {
             self.held_back.push(call);

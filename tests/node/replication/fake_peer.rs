@@ -310,8 +310,11 @@ fn doctor_names_a_member_that_has_skipped_a_version_until_it_is_put_back() {
     let members = String::from_utf8(run("members").stdout).unwrap();
     assert!(members.lines().any(|row| row.contains(&id) && row.contains(&format!(" {skipped} "))), "{members}");
     let introduction = json!({"address": fake.url}).to_string();
-    let refused = node.post_with("/members", &[("content-type", "application/json")], introduction.as_bytes());
-    assert!(refused.problem(409).contains("one release at a time"));
+    // More often than the node would call an unverified address by itself.
+    for _ in 0..10 {
+        let refused = node.post_with("/members", &[("content-type", "application/json")], introduction.as_bytes());
+        assert!(refused.problem(409).contains("one release at a time"));
+    }
 
     fake.behave(Manners::default());
     fake.meet(&node);
