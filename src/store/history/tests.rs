@@ -1,6 +1,7 @@
 mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use gossip_cdn_protocol::history::disk::{HistoryChange, Order};
 use gossip_cdn_protocol::history::epoch::Epoch;
@@ -396,6 +397,10 @@ async fn what_fills_the_journal_goes_into_the_tables_and_is_read_all_the_while()
         assert_eq!(history.size().messages, index);
         assert_eq!(history.page(index - 1, 9).unwrap().len(), 1);
         assert_eq!(history.find(large(1).id).unwrap().unwrap().1.unwrap().index, 1);
+        // These reads have met the checkpoint. It must end before the tables are examined.
+        while fixture.store.shared.is_checkpointing.load(Ordering::Acquire) {
+            tokio::task::yield_now().await;
+        }
     }
     let journaled = |fixture: &Fixture| tables::journaled(&fixture.store.shared.database.begin_read().unwrap()).unwrap();
     assert!((60..200).contains(&journaled(&fixture)), "the tables have some of it");

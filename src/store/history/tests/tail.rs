@@ -53,7 +53,7 @@ async fn outcomes_that_were_accepted_are_not_written_again_when_they_are_decided
     let (fixture, batch) = (Fixture::new(), verdicts(usize::MAX));
     let accepted = Accepted { ballot: Ballot { round: 1, node: node(1) }, batch: batch.clone() };
     change(&fixture, vec![HistoryChange::Join(founding(1)), HistoryChange::Accept(1, accepted)]).await;
-    let journaled = || fixture.store.shared.journal_backlog.load(std::sync::atomic::Ordering::Relaxed);
+    let journaled = || fixture.store.shared.journal_backlog.load(Ordering::Relaxed);
     let before = journaled();
     change(&fixture, vec![HistoryChange::Decide(1, batch.clone(), epoch())]).await;
     assert!(journaled() - before < rows::slot_row(&batch, None).len() as u64);
