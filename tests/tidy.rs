@@ -32,6 +32,7 @@ const CORE_MODULES: &[&[&str]] =
 const RETIRED: &[(&str, &str)] = &[
     ("", "fault bad failure patience shown door doors vault vaulted porter life ailing ailment moment mending"),
     ("", "review reviewing agenda census survey letting_go receipt receipts showing papers errand courier screening elsewhere"),
+    ("", "wish cleared setback appointment appointments doomed"),
     ("src/store/", "settle settled settling base card"),
     ("src/protocol/", "token site spread facts letter letters seats seating talk speaking hearing telling"),
     ("src/model/", "token site spread facts letter letters seats seating talk speaking hearing telling"),

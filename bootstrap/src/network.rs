@@ -59,7 +59,7 @@ impl Network {
             let founder = registry.names(now.instant, &join, taken);
             (taken, Introduction { members: registry.introduce(now.instant, &join.member, taken), founder })
         };
-        Change::of(&join, taken).into_iter().for_each(|change| self.changes.tell(change));
+        Change::of(&join, taken).into_iter().for_each(|change| self.changes.announce(change));
         // The bootstrap node is not a member, so its incarnation stays 1.
         (taken, Envelope { version: VERSION, cluster: self.cluster.clone(), sender: self.id, incarnation: 1, body })
     }
@@ -72,7 +72,7 @@ impl Network {
     /// Expires silent members, and sends an event for each one that died.
     pub fn expire(&self) {
         let died = self.registry.lock().expire(self.clock.now().instant);
-        died.into_iter().for_each(|id| self.changes.tell(Change::Member { id, state: MemberState::Dead }));
+        died.into_iter().for_each(|id| self.changes.announce(Change::Member { id, state: MemberState::Dead }));
     }
 
     /// Whether there is nothing to write.

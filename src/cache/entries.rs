@@ -211,11 +211,11 @@ impl Entries {
         self.locked(key, save).await;
     }
 
-    /// Removes the entries of a URL that `is_doomed` selects.
-    pub(crate) async fn remove(self: &Arc<Self>, key: Id, is_doomed: impl Fn(&Entry) -> bool + Send + 'static) {
+    /// Removes the entries of a URL that `is_selected` selects.
+    pub(crate) async fn remove(self: &Arc<Self>, key: Id, is_selected: impl Fn(&Entry) -> bool + Send + 'static) {
         let remove = move |entries: &Self| {
-            if let Some(old) = entries.load(key).filter(|old| old.iter().any(|entry| is_doomed(entry))) {
-                entries.write(key, old.iter().filter(|entry| !is_doomed(entry)).cloned().collect());
+            if let Some(old) = entries.load(key).filter(|old| old.iter().any(|entry| is_selected(entry))) {
+                entries.write(key, old.iter().filter(|entry| !is_selected(entry)).cloned().collect());
             }
         };
         self.locked(key, remove).await;

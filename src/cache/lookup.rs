@@ -36,12 +36,12 @@ enum Mode {
 }
 
 /// Why an attempt has brought no response.
-enum Setback {
+enum AttemptError {
     Retry(Mode),
     Failed(CacheError),
 }
 
-impl From<CacheError> for Setback {
+impl From<CacheError> for AttemptError {
     fn from(failure: CacheError) -> Self {
         match failure {
             CacheError::Changed => Self::Retry(Mode::Shared(None)),
@@ -60,16 +60,16 @@ impl Request {
         for left in (0..MAX_ATTEMPTS).rev() {
             mode = match self.attempt(mode).await {
                 Ok(answer) => return Ok(answer),
-                Err(Setback::Failed(failure)) => return Err(failure),
-                Err(Setback::Retry(_)) if left == 1 => Mode::Direct,
-                Err(Setback::Retry(Mode::Shared(_))) if left == 2 => Mode::Alone,
-                Err(Setback::Retry(mode)) => mode,
+                Err(AttemptError::Failed(failure)) => return Err(failure),
+                Err(AttemptError::Retry(_)) if left == 1 => Mode::Direct,
+                Err(AttemptError::Retry(Mode::Shared(_))) if left == 2 => Mode::Alone,
+                Err(AttemptError::Retry(mode)) => mode,
             };
         }
         Err(CacheError::Changed)
     }
 
-    async fn attempt(self: &Rc<Self>, mode: Mode) -> Result<Answer, Setback> {
+    async fn attempt(self: &Rc<Self>, mode: Mode) -> Result<Answer, AttemptError> {
         let found = self.cache().entries.find(self.key, &self.headers, self.context).await.filter(|entry| self.can_read(entry, None));
         if let Some(entry) = found.as_ref().filter(|entry| !self.is_purged(entry)) {
             match entry.head.reuse(&self.headers, self.now()) {
@@ -86,19 +86,19 @@ impl Request {
                 Reuse::Never => {}
             }
         }
-        let setback = match Box::pin(self.forward(mode, found.as_ref())).await {
+        let failed = match Box::pin(self.forward(mode, found.as_ref())).await {
             Ok(answer) => return Ok(answer),
-            Err(setback) => setback,
+            Err(failed) => failed,
         };
-        match (setback, found.filter(|entry| self.may_replace_error(entry))) {
-            (Setback::Failed(_), Some(stale)) => Ok(self.reply(&stale, None, Status::IN_PLACE_OF_ERROR).await?),
+        match (failed, found.filter(|entry| self.may_replace_error(entry))) {
+            (AttemptError::Failed(_), Some(stale)) => Ok(self.reply(&stale, None, Status::IN_PLACE_OF_ERROR).await?),
             // The request that had the error had a stale response to replace it. This one gets the error itself.
-            (Setback::Failed(CacheError::ServerError), None) => Err(Setback::Retry(Mode::Alone)),
-            (setback, _) => Err(setback),
+            (AttemptError::Failed(CacheError::ServerError), None) => Err(AttemptError::Retry(Mode::Alone)),
+            (failed, _) => Err(failed),
         }
     }
 
-    async fn forward(self: &Rc<Self>, mode: Mode, found: Option<&Arc<Entry>>) -> Result<Answer, Setback> {
+    async fn forward(self: &Rc<Self>, mode: Mode, found: Option<&Arc<Entry>>) -> Result<Answer, AttemptError> {
         let mode = match (mode, found) {
             _ if self.cache().flights.is_unstorable(self.kind(), self.now()) => Mode::Direct,
             (Mode::Shared(_), Some(entry)) if !entry.head.has_lifetime() => Mode::Alone,
@@ -106,7 +106,7 @@ impl Request {
             (mode, _) => mode,
         };
         if mode == Mode::Direct && self.sender == Sender::Node {
-            return Err(Setback::Failed(CacheError::NotShared));
+            return Err(AttemptError::Failed(CacheError::NotShared));
         }
         let lead = match self.join(mode) {
             Role::Lead(lead) => lead,
@@ -134,13 +134,13 @@ impl Request {
         })
     }
 
-    async fn follow(self: &Rc<Self>, flight: &Flight) -> Result<Answer, Setback> {
+    async fn follow(self: &Rc<Self>, flight: &Flight) -> Result<Answer, AttemptError> {
         match flight.landed().await {
             Landing::Stored(entry, fill) => match self.obstacle(&entry, fill.as_ref()) {
                 None => Ok(self.reply(&entry, fill.as_ref().map(Fill::follow), Status::COLLAPSED).await?),
-                Some(mode) => Err(Setback::Retry(mode)),
+                Some(mode) => Err(AttemptError::Retry(mode)),
             },
-            Landing::NotStored => Err(Setback::Retry(Mode::Alone)),
+            Landing::NotStored => Err(AttemptError::Retry(Mode::Alone)),
             Landing::Failed(failure) => Err(failure.into()),
         }
     }

@@ -218,13 +218,13 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
 #[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page of messages", body = HistoryPage),
     (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/messages")]
-pub(crate) async fn list(_may: MayRead, wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list(_may: MayRead, params: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let told = service.driver.status().await?;
-    let limit = page_limit(wish.limit)?;
+    let limit = page_limit(params.limit)?;
     let history = service.driver.history().await?;
-    let (messages, next) = match wish.status.as_deref() {
-        None | Some("delivered") => delivered(history.as_ref(), wish.after.as_deref(), limit, told.id)?,
-        Some("pending") => pending(&service, wish.after.as_deref(), limit, told.id).await?,
+    let (messages, next) = match params.status.as_deref() {
+        None | Some("delivered") => delivered(history.as_ref(), params.after.as_deref(), limit, told.id)?,
+        Some("pending") => pending(&service, params.after.as_deref(), limit, told.id).await?,
         Some(_) => return Err(Error::Invalid("bad-query", "`status` must be `pending` or `delivered`.".to_owned()).into()),
     };
     let page = HistoryPage { messages, next, synchronised: told.history.synchronised };

@@ -538,7 +538,7 @@ impl<S: Store> Node<S> {
                 self.counters.refutations += 1;
                 out.push(Output::Event(Event::Refuted(incarnation)));
             }
-            self.rumor_queues.tell_member(self.id(), None);
+            self.rumor_queues.spread_member(self.id(), None);
         }
         if let Some((call, written, key, copying)) = after.write {
             self.push_fresh(key, &[]);
@@ -591,7 +591,7 @@ impl<S: Store> Node<S> {
         self.placement.stop(out);
         self.end_copy_waits(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
-        tell_no_holder(self.transfers.drop_all(), out);
+        reply_no_holder(self.transfers.drop_all(), out);
     }
 
     /// Tells the clients whose timeout for copies has passed how many copies there are.
@@ -659,7 +659,7 @@ impl<S: Store> Node<S> {
 }
 
 /// Tells the clients that waited for a payload that no holder could be reached.
-fn tell_no_holder(waiters: Vec<ClientCall>, out: &mut Outbox) {
+fn reply_no_holder(waiters: Vec<ClientCall>, out: &mut Outbox) {
     out.extend(waiters.into_iter().map(|call| Output::Reply(call, Reply::Want(Err(NoHolder)))));
 }
 

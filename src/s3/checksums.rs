@@ -98,7 +98,7 @@ pub(super) fn requested<'a>(call: &'a Call, name: &str) -> Option<&'a str> {
     let placeholder = [(SDK_ALGORITHM, "CRC32"), (Algorithm::Crc32.header(), "AAAAAA==")];
     let is_placeholder = placeholder.iter().any(|(parameter, _)| *parameter == name)
         && placeholder.iter().all(|(parameter, value)| call.parameter(parameter) == Some(value));
-    if is_placeholder { call.header(name) } else { call.wish(name) }
+    if is_placeholder { call.header(name) } else { call.header_or_query(name) }
 }
 
 /// Compares the checksum of a body with those in the request and in its trailers.
@@ -158,7 +158,7 @@ pub(super) fn bad_digest(name: &str) -> ApiError {
 
 /// Compares the `Content-MD5` header, if there is one, with the body's MD5 in hexadecimal digits.
 pub(super) fn check_content_md5(call: &Call, md5: &str) -> Result<(), ApiError> {
-    let Some(sent) = call.wish("content-md5") else { return Ok(()) };
+    let Some(sent) = call.header_or_query("content-md5") else { return Ok(()) };
     let sent = STANDARD.decode(sent).ok().and_then(|sent| sent.try_into().ok()).map(u128::from_be_bytes);
     let sent = sent.ok_or_else(|| api_error!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
     if format!("{sent:032x}") == md5 { Ok(()) } else { Err(bad_digest("Content-MD5")) }

@@ -32,7 +32,7 @@ pub(super) async fn complete_multipart_upload(
     };
     call.copies.set(Some(copies));
     if let Some(object) = payload.object() {
-        call.tell_written(object, payload.size, written)?;
+        call.set_written_headers(object, payload.size, written)?;
     }
     let e_tag = Some(tag_of(&payload));
     let checksum = payload.object().and_then(|object| object.checksum.as_ref());
@@ -67,7 +67,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
 /// algorithm or a type of checksum that the object will not have.
 fn expect_checksum(call: &Call, plan: &mut Plan) -> Result<Option<String>, ApiError> {
     let algorithm = requested_algorithm(call)?;
-    let wanted_kind = call.wish(KIND).filter(|kind| !kind.is_empty());
+    let wanted_kind = call.header_or_query(KIND).filter(|kind| !kind.is_empty());
     let sent = algorithm.and_then(|algorithm| requested(call, algorithm.header()));
     if let Some((algorithm, sum)) = algorithm.zip(sent) {
         let is_composite = sum.contains('-') || wanted_kind == Some(ChecksumType::Composite.name());

@@ -34,7 +34,7 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
     let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = input;
     let requested = described(call, &bucket, &key).await?;
     let keeps_headers = metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE);
-    let keeps_tags = call.wish("x-amz-tagging-directive") != Some("REPLACE");
+    let keeps_tags = call.header_or_query("x-amz-tagging-directive") != Some("REPLACE");
     let describe = |source: &Payload| {
         let (mut object, mut media_type) = requested.clone();
         if let Some(original) = source.object().filter(|_| keeps_headers) {
@@ -47,10 +47,11 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
     };
     let found = find_source(call, &copy_source).await?;
     let source_id = found.payload.object().map(|object| object.version_id()).filter(|id| *id != ObjectVersionId::Null);
-    source_id.inspect(|id| call.tell("x-amz-copy-source-version-id", id));
+    source_id.inspect(|id| call.set_header("x-amz-copy-source-version-id", id));
     let names_version = matches!(copy_source, dto::CopySource::Bucket { version_id: Some(_), .. });
-    let changes =
-        !keeps_headers || names_version || ["x-amz-storage-class", encryption::HEADER].iter().any(|name| call.wish(name).is_some());
+    let changes = !keeps_headers
+        || names_version
+        || ["x-amz-storage-class", encryption::HEADER].iter().any(|name| call.header_or_query(name).is_some());
     if !changes && found.blob == call.service.buckets.id(&bucket, &key) {
         return Err(api_error!(InvalidRequest, "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."));
     }

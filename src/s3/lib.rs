@@ -214,13 +214,13 @@ impl Call {
     }
 
     /// A header that asks for something. The AWS SDK for JavaScript moves those into the query of a presigned URL.
-    fn wish(&self, name: &str) -> Option<&str> {
+    fn header_or_query(&self, name: &str) -> Option<&str> {
         let signed = self.parameter("X-Amz-Signature").into_iter().flat_map(|_| &self.parameters);
         signed.rev().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str()).or_else(|| self.header(name))
     }
 
     /// Adds a header to the answer, even if that is an error. It replaces an earlier one of that name.
-    fn tell(&self, name: &'static str, value: impl Display) {
+    fn set_header(&self, name: &'static str, value: impl Display) {
         self.told.borrow_mut().push((name, value.to_string()));
     }
 

@@ -21,8 +21,8 @@ pub(super) async fn create_multipart_upload(
     let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = input;
     let (object, media_type) = described(call, &bucket, &key).await?;
     let checksum = match requested_algorithm(call)? {
-        Some(algorithm) => Some((algorithm, multipart_kind(algorithm, call.wish(KIND))?)),
-        None if call.wish(KIND).is_some_and(|kind| !kind.is_empty()) => {
+        Some(algorithm) => Some((algorithm, multipart_kind(algorithm, call.header_or_query(KIND))?)),
+        None if call.header_or_query(KIND).is_some_and(|kind| !kind.is_empty()) => {
             return Err(api_error!(InvalidRequest, "The header {KIND} needs x-amz-checksum-algorithm."));
         }
         None => None,

@@ -29,7 +29,7 @@ enum Place {
     Query,
     /// Only in a header, because `s3s` reads it there.
     Header,
-    /// In a header, or in the query of a URL that is presigned with SigV4. The node reads it with [`Call::wish`].
+    /// In a header, or in the query of a URL that is presigned with SigV4. The node reads it with [`Call::header_or_query`].
     HeaderOrQuery,
     /// In a header or in any query. Nothing reads it, because it asks for nothing or for what the node does anyway.
     Anywhere,
@@ -101,7 +101,7 @@ fn check_query(call: &Call, parameters: Parameters, name: &str, value: &str) -> 
     if lowercase.starts_with(AMZ) && header.is_some_and(|header| header != value) {
         return Err(api_error!(InvalidArgument, "The header and the query parameter {} have different values.", quoted(name)));
     }
-    let is_read = declared.place == Place::HeaderOrQuery && call.wish(&lowercase) == Some(value);
+    let is_read = declared.place == Place::HeaderOrQuery && call.header_or_query(&lowercase) == Some(value);
     if is_read || header == Some(value) || declared.place == Place::Anywhere {
         declared.check_value(value)
     } else if declared.place == Place::HeaderOrQuery {
@@ -136,15 +136,15 @@ fn check_common(call: &Call) -> Result<(), ApiError> {
         return Err(unsupported("header", "Content-Range"));
     }
     for name in ["x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"] {
-        if call.wish(name).is_some_and(|owner| Some(owner) != call.owner().id.as_deref()) {
+        if call.header_or_query(name).is_some_and(|owner| Some(owner) != call.owner().id.as_deref()) {
             return Err(api_error!(AccessDenied, "The bucket owner does not match the expected owner in the request."));
         }
     }
     // The one class that there is keeps at least as many copies as reduced redundancy promises.
-    if call.wish("x-amz-storage-class").is_some_and(|class| !["", "STANDARD", "REDUCED_REDUNDANCY"].contains(&class)) {
+    if call.header_or_query("x-amz-storage-class").is_some_and(|class| !["", "STANDARD", "REDUCED_REDUNDANCY"].contains(&class)) {
         return Err(api_error!(InvalidStorageClass, "The only storage class is STANDARD; nothing was changed."));
     }
-    call.wish(encryption::HEADER).map_or(Ok(()), |algorithm| encryption::check(call, algorithm))
+    call.header_or_query(encryption::HEADER).map_or(Ok(()), |algorithm| encryption::check(call, algorithm))
 }
 
 fn unsupported(kind: &str, name: &str) -> ApiError {

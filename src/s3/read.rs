@@ -68,8 +68,8 @@ async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, Api
         return Ok(found);
     }
     let marker = if call.bucket(bucket).await?.config.versioning.is_some() { service.buckets.latest_marker(bucket, key)? } else { None };
-    call.tell("x-amz-delete-marker", marker.is_some());
-    marker.inspect(|id| call.tell("x-amz-version-id", id));
+    call.set_header("x-amz-delete-marker", marker.is_some());
+    marker.inspect(|id| call.set_header("x-amz-version-id", id));
     Err(ApiError::no_key())
 }
 
@@ -80,8 +80,8 @@ async fn find_version(call: &Call, bucket: &str, key: &str, id: ObjectVersionId)
     }
     service.authorize_private(&call.principal(), Right::Read, Resource::Object(service.buckets.owner, bucket, key)).map_err(refusal)?;
     let Some(found) = service.find_version(bucket, key, id)? else {
-        call.tell("x-amz-delete-marker", true);
-        call.tell("x-amz-version-id", id);
+        call.set_header("x-amz-delete-marker", true);
+        call.set_header("x-amz-version-id", id);
         return Err(api_error!(MethodNotAllowed, "This version is a delete marker, which can only be deleted."));
     };
     Ok(found)
@@ -99,8 +99,8 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     if let Some(object) = object {
         let config = call.service.buckets.bucket(&object.bucket)?.map(|bucket| bucket.config).unwrap_or_default();
         caching::allow_if_public(call, &config, object);
-        call.tell_version(&config, (object, *size), found.written(), config.versioning.map(|_| object.version_id()));
-        call.tell_annotations(object);
+        call.set_version_headers(&config, (object, *size), found.written(), config.versioning.map(|_| object.version_id()));
+        call.set_annotation_headers(object);
     }
     let preconditions = preconditions(call);
     let is_modified = is_modified(call, &preconditions, found)?;
@@ -123,7 +123,8 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
         (None, Some(number)) => part_of(found, number, &mut headers)?,
         (Some(_), Some(_)) => return Err(api_error!(InvalidRequest, "A request cannot specify both a range and a part number.")),
     };
-    if let Some(checksum) = checksum_of(&found.payload).filter(|_| range.is_none() && call.wish("x-amz-checksum-mode").is_some()) {
+    if let Some(checksum) = checksum_of(&found.payload).filter(|_| range.is_none() && call.header_or_query("x-amz-checksum-mode").is_some())
+    {
         add(&mut headers, checksum.algorithm.header(), &checksum.to_string());
         add(&mut headers, KIND, checksum.kind().name());
     }
@@ -137,7 +138,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
 }
 
 fn outside(call: &Call, size: u64) -> Error {
-    call.tell("content-range", format_args!("bytes */{size}"));
+    call.set_header("content-range", format_args!("bytes */{size}"));
     Error::Range(size)
 }
 

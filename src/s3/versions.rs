@@ -37,7 +37,7 @@ pub(super) fn version_id(key: &str, version: Option<&str>) -> Result<Option<Obje
 impl Call {
     /// Whether the client asks to override retentions in governance mode.
     pub(super) fn bypasses_governance(&self) -> bool {
-        self.wish("x-amz-bypass-governance-retention").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        self.header_or_query("x-amz-bypass-governance-retention").is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// Changes a field of a version.
@@ -49,37 +49,43 @@ impl Call {
 
     /// Adds the headers about an object of that size that the request has written or read: its id, when it expires,
     /// and its encryption.
-    pub(super) fn tell_version(&self, config: &BucketConfig, (object, size): (&Object, u64), written: Stamp, id: Option<ObjectVersionId>) {
-        id.inspect(|id| self.tell("x-amz-version-id", id));
+    pub(super) fn set_version_headers(
+        &self,
+        config: &BucketConfig,
+        (object, size): (&Object, u64),
+        written: Stamp,
+        id: Option<ObjectVersionId>,
+    ) {
+        id.inspect(|id| self.set_header("x-amz-version-id", id));
         if !object.is_archived
             && let Some((due, rule)) = config.lifecycle.expiry(&object.key, size, &object.tags, Standing::Current(written.wall()))
         {
             let (date, id) = (httpdate::fmt_http_date(seconds(due.min(LAST_DATE))), utf8_percent_encode(&rule.id, CONTROLS));
-            self.tell("x-amz-expiration", format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""));
+            self.set_header("x-amz-expiration", format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""));
         }
         if self.service.settings.encrypted_disks {
-            self.tell(encryption::HEADER, encryption::AES256);
+            self.set_header(encryption::HEADER, encryption::AES256);
         }
     }
 
     /// The same for an object that it has written.
-    pub(super) fn tell_written(&self, object: &Object, size: u64, written: Stamp) -> Result<(), ApiError> {
+    pub(super) fn set_written_headers(&self, object: &Object, size: u64, written: Stamp) -> Result<(), ApiError> {
         let config = self.service.buckets.bucket(&object.bucket)?.map(|bucket| bucket.config).unwrap_or_default();
-        self.tell_version(&config, (object, size), written, config.keeps_versions().then_some(ObjectVersionId::Stamp(written)));
+        self.set_version_headers(&config, (object, size), written, config.keeps_versions().then_some(ObjectVersionId::Stamp(written)));
         Ok(())
     }
 
     /// Adds the headers about the locks and the tags of an object.
-    pub(super) fn tell_annotations(&self, object: &Object) {
+    pub(super) fn set_annotation_headers(&self, object: &Object) {
         if let Some(Retention { mode, until }) = object.retention {
-            self.tell("x-amz-object-lock-mode", mode.name());
-            self.tell("x-amz-object-lock-retain-until-date", rfc3339(until));
+            self.set_header("x-amz-object-lock-mode", mode.name());
+            self.set_header("x-amz-object-lock-retain-until-date", rfc3339(until));
         }
         if let Some(is_on) = object.legal_hold {
-            self.tell("x-amz-object-lock-legal-hold", hold_status(is_on));
+            self.set_header("x-amz-object-lock-legal-hold", hold_status(is_on));
         }
         if !object.tags.0.is_empty() {
-            self.tell("x-amz-tagging-count", object.tags.0.len());
+            self.set_header("x-amz-tagging-count", object.tags.0.len());
         }
     }
 
@@ -121,7 +127,7 @@ pub(super) async fn get_bucket_versioning(call: &Call, input: dto::GetBucketVers
 
 pub(super) async fn put_bucket_versioning(call: &Call, input: dto::PutBucketVersioningInput) -> Answer<dto::PutBucketVersioningOutput> {
     let dto::VersioningConfiguration { mfa_delete, status, .. } = input.versioning_configuration;
-    if mfa_delete.is_some_and(|wish| wish.as_str() == "Enabled") {
+    if mfa_delete.is_some_and(|status| status.as_str() == "Enabled") {
         return Err(api_error!(NotImplemented, "MFA delete is not supported. Issue keys without the destroy right, or use object lock."));
     }
     let state = status.and_then(|status| Versioning::named(status.as_str()));

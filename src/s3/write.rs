@@ -50,7 +50,7 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
         let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
         object.headers.extend((!codings.is_empty()).then(|| (name, codings.trim().to_owned())));
     }
-    match call.wish("content-type").filter(|declared| !declared.is_empty()) {
+    match call.header_or_query("content-type").filter(|declared| !declared.is_empty()) {
         None => Ok((object, media::media_type(None, Some(key))?)),
         Some(declared) if declared.len() <= MAX_TEXT && !declared.contains(char::is_control) => Ok((object, declared.to_owned())),
         Some(_) => {
@@ -62,11 +62,12 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
 /// Gives an object the ACL, the tags and the locks that its upload asks for, if its client may.
 async fn annotate(call: &Call, mut bucket: Bucket, object: &mut Object) -> Result<(), ApiError> {
     let tag = |(key, value): (Cow<'_, str>, Cow<'_, str>)| dto::Tag { key: Some(key.into_owned()), value: Some(value.into_owned()) };
-    let tags = form_urlencoded::parse(call.wish("x-amz-tagging").unwrap_or_default().as_bytes()).map(tag).collect();
-    let until = call.wish("x-amz-object-lock-retain-until-date").map(|date| dto::Timestamp::parse(dto::TimestampFormat::DateTime, date));
+    let tags = form_urlencoded::parse(call.header_or_query("x-amz-tagging").unwrap_or_default().as_bytes()).map(tag).collect();
+    let until =
+        call.header_or_query("x-amz-object-lock-retain-until-date").map(|date| dto::Timestamp::parse(dto::TimestampFormat::DateTime, date));
     let until = until.transpose().map_err(|_| api_error!(InvalidArgument, "The end of the retention must be a date in ISO 8601."))?;
-    object.retention = call.parse_retention(call.wish("x-amz-object-lock-mode"), until.as_ref())?;
-    object.legal_hold = call.wish("x-amz-object-lock-legal-hold").map(parse_hold).transpose()?;
+    object.retention = call.parse_retention(call.header_or_query("x-amz-object-lock-mode"), until.as_ref())?;
+    object.legal_hold = call.header_or_query("x-amz-object-lock-legal-hold").map(parse_hold).transpose()?;
     if object.retention.is_some() || object.legal_hold.is_some() {
         bucket = call.locking_bucket(&bucket.name).await?;
     }
@@ -111,7 +112,7 @@ pub(super) async fn publish(call: &Call, (object, media_type): (Object, String),
     let written = written.map_err(|error| unwritten(call, error))?;
     call.copies.set(Some(written.copies));
     let Some(payload) = &written.payload else { return Ok(()) };
-    payload.object().map_or(Ok(()), |object| call.tell_written(object, payload.size, written.version.stamp))
+    payload.object().map_or(Ok(()), |object| call.set_written_headers(object, payload.size, written.version.stamp))
 }
 
 pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answer<dto::PutObjectOutput> {

@@ -161,7 +161,7 @@ impl<T: Clone> Feed<T> {
     }
 
     /// Announces a change.
-    pub fn tell(&self, change: T) {
+    pub fn announce(&self, change: T) {
         // There may be no listener.
         drop(self.0.send(change));
     }
@@ -214,10 +214,10 @@ mod tests {
     #[actix_web::test]
     async fn a_reader_hears_what_is_told_from_then_on() {
         let (feed, streams) = (Feed::default(), Streams::default());
-        feed.tell(1);
+        feed.announce(1);
         let response = streams.open(feed.listen(|told| Some(number(told))));
-        feed.tell(2);
-        feed.tell(3);
+        feed.announce(2);
+        feed.announce(3);
         drop(feed);
         assert_eq!(text(response).await, ":\n\nevent: number\ndata: 2\n\nevent: number\ndata: 3\n\n");
     }
@@ -228,7 +228,7 @@ mod tests {
         let (streams, mut quick) = (Streams::default(), feed.listen(|told| Some(number(told))));
         let slow = streams.open(feed.listen(|told| Some(number(told))));
         for told in 0..AHEAD + 7 {
-            feed.tell(told);
+            feed.announce(told);
             assert_eq!(quick.next().await, Next::Event(number(&told)));
         }
         let read = text(slow).await;

@@ -231,8 +231,8 @@ fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, details: &mut 
 
 /// Whether somebody opened a link. Browsers then ask for `text/html` by name.
 fn is_for_people(request: &HttpRequest) -> bool {
-    let wishes = |accept: &HeaderValue| accept.to_str().is_ok_and(|accept| accept.contains("text/html"));
-    request.method() == Method::GET && request.headers().get(header::ACCEPT).is_some_and(wishes)
+    let accepts_html = |accept: &HeaderValue| accept.to_str().is_ok_and(|accept| accept.contains("text/html"));
+    request.method() == Method::GET && request.headers().get(header::ACCEPT).is_some_and(accepts_html)
 }
 
 /// Logs the details of an error that the client does not get: as an error if the node is to blame, else for debugging.

@@ -21,14 +21,14 @@ use crate::{Error, Service};
 
 /// How often the schedule is read.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How many appointments, or keys of a bucket whose rules have changed, are examined at once.
+/// How many tasks, or keys of a bucket whose rules have changed, are examined at once.
 const BATCH: usize = 500;
 /// After so many milliseconds a node looks again at what it left to another node, or failed to delete.
 const RETRY: u64 = 60_000;
 
-type Appointments = Vec<(WallTime, Subject)>;
+type NextTasks = Vec<(WallTime, Subject)>;
 
-/// One sweep over the appointments that are due.
+/// One sweep over the tasks that are due.
 struct Sweep<'a> {
     service: &'a Service,
     now: WallTime,
@@ -51,7 +51,7 @@ pub(crate) async fn run(service: &Service) {
 
 /// Examines one batch. Returns whether there was one.
 async fn step(service: &Service) -> Result<bool, Error> {
-    if service.store.appointments((service.wall)(), 1)?.is_empty() {
+    if service.store.due_tasks((service.wall)(), 1)?.is_empty() {
         return Ok(false);
     }
     service.settings.unconfirmed.check()?;
@@ -60,8 +60,8 @@ async fn step(service: &Service) -> Result<bool, Error> {
         !members.others().any(|(member, _)| member.id < members.me().id && member.state.is_live() && members.is_own(member.id))
     });
     let sweep = Sweep { service, is_in_charge: is_in_charge.await?, now: service.agreed_time().await? };
-    let due = service.store.appointments(sweep.now, BATCH)?;
-    let subjects: BTreeSet<_> = due.iter().filter_map(|appointment| appointment.subject.clone()).collect();
+    let due = service.store.due_tasks(sweep.now, BATCH)?;
+    let subjects: BTreeSet<_> = due.iter().filter_map(|task| task.subject.clone()).collect();
     let mut next = Vec::new();
     for (subject, examined) in subjects.iter().zip(join_all(subjects.iter().map(|subject| sweep.examine(subject))).await) {
         next.extend(examined.unwrap_or_else(|_| vec![(sweep.later(), subject.clone())]));
@@ -77,7 +77,7 @@ impl Sweep<'_> {
     }
 
     /// Deletes what is due. Returns what to examine when.
-    async fn examine(&self, subject: &Subject) -> Result<Appointments, Error> {
+    async fn examine(&self, subject: &Subject) -> Result<NextTasks, Error> {
         let (owner, bucket, key) = match subject {
             Subject::Blob(blob) => return Ok(Vec::from_iter(self.examine_blob(*blob).await?.map(|due| (due, subject.clone())))),
             Subject::Key(owner, bucket, key) | Subject::KeysAfter(owner, bucket, key) => (*owner, bucket, key),

@@ -150,7 +150,7 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
             bytes: remote_tier.bytes,
             cached_bytes: remote_tier.spare_bytes,
             unsent_bytes: remote_tier.unsent_bytes,
-            undeleted: remote_tier.doomed,
+            undeleted: remote_tier.undeleted,
             failing: store.remote_error().is_some(),
         }),
         nodes: candidates.iter().filter_map(|candidate| site_shown(node, candidate)).collect(),

@@ -632,9 +632,9 @@ mod tests {
         let read = reader.wait_beyond(3 * PART + 5);
         let fetch = async {
             tokio::task::yield_now().await;
-            let wished = part(&incoming);
-            assert_eq!(wished.range(), 3 * PART..4 * PART);
-            wished.receive(&encoded(&holder, hash, wished.range())[..]).unwrap();
+            let awaited = part(&incoming);
+            assert_eq!(awaited.range(), 3 * PART..4 * PART);
+            awaited.receive(&encoded(&holder, hash, awaited.range())[..]).unwrap();
         };
         assert_eq!(futures_util::future::join(read, fetch).await.0, Ok(4 * PART));
         assert_eq!(part(&incoming).range(), PART..2 * PART, "and then the lowest again");

@@ -91,7 +91,7 @@ pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use multipart::{ChargedKey, Digests, MIN_PART, Multipart, PartWriter, Plan, StoredPart};
-pub use objects::schedule::{Appointment, Subject};
+pub use objects::schedule::{ScheduledTask, Subject};
 pub use objects::versions::VersionPage;
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 use parking_lot::Mutex;

@@ -93,7 +93,7 @@ pub struct RemoteUsage {
     /// Bytes that wait to be sent.
     pub unsent_bytes: u64,
     /// Objects that wait to be deleted.
-    pub doomed: u64,
+    pub undeleted: u64,
     /// The serial of the last object that was named.
     pub(crate) serial: u64,
     /// Payloads from this hash on may be older than the remote tier, and not queued yet.

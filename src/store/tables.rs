@@ -152,7 +152,7 @@ tables! {
     /// Offloaded payloads that have a file too, with their size.
     29 SPARE: &[u8; 32] => u64, "spare_v1";
     /// Objects that wait to be deleted from the remote tier: hash and serial.
-    30 DOOMED: &[u8; 40] => (), "doomed_v1";
+    30 UNDELETED: &[u8; 40] => (), "undeleted_v1";
     /// The objects and bytes of each bucket, by owner and name: see [`super::bucket_usage`].
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
     /// The covered version of each payload in [`RETAINED`], by record key and hash: see [`retained`].
@@ -297,13 +297,13 @@ pub(super) fn pins_of(hash: ContentHash) -> ([u8; 64], [u8; 64]) {
     (join(&hash.0, &[0; 32]), join(&hash.0, &[u8::MAX; 32]))
 }
 
-/// The key of a doomed object.
-pub(super) fn doomed_bytes(name: ObjectName) -> [u8; 40] {
+/// The key of an object that waits to be deleted.
+pub(super) fn undeleted_key(name: ObjectName) -> [u8; 40] {
     join(&name.hash.0, &name.serial.to_be_bytes())
 }
 
-/// The doomed object of that key.
-pub(super) fn doomed_name(bytes: &[u8; 40]) -> ObjectName {
+/// The object of such a key.
+pub(super) fn undeleted_name(bytes: &[u8; 40]) -> ObjectName {
     let (hash, serial) = halves::<32, 8>(bytes);
     ObjectName { hash: ContentHash(hash), serial: u64::from_be_bytes(serial) }
 }

@@ -48,7 +48,7 @@ impl Writer {
             } else if let Some(error) = failed {
                 let weight = first.weight();
                 answer(first, Err(error));
-                self.shared.queue.tell(weight);
+                self.shared.queue.on_answered(weight);
             } else if let Request::Checkpoint(_) = first {
                 let done = unless_damaged(|| self.committer.checkpoint_all()).inspect_err(|error| self.committer.fail(error));
                 answer(first, done.map_err(store_error));
@@ -85,7 +85,7 @@ impl Writer {
         let outcome = self.committer.write(batch, released, &noted);
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: an error would spare
         // the condemned payloads, and they could be stored again before they are unlinked.
-        self.shared.queue.tell(weight);
+        self.shared.queue.on_answered(weight);
         outcome.iter().for_each(|outcome| unlink(&self.shared, outcome));
         // Copies that were let go or offloaded may lie beyond the space.
         if outcome.is_some_and(|outcome| cache(&outcome.usage) != cached) && self.shared.excess() > 0 {

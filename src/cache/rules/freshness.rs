@@ -94,9 +94,9 @@ impl Head {
 
     /// What a cache may do with it, for a request with those headers.
     pub(crate) fn reuse(&self, request: &HeaderMap, now: WallTime) -> Reuse {
-        let wishes = Directives::of(request);
+        let requested = Directives::of(request);
         let may_be_forced = !(self.directives.immutable && self.is_fresh(now)) && now.0 > self.received.0 + FORCED_INTERVAL;
-        if may_be_forced && (wishes.no_cache || wishes.max_age.is_some_and(|most| self.age(now) >= most * 1000)) {
+        if may_be_forced && (requested.no_cache || requested.max_age.is_some_and(|most| self.age(now) >= most * 1000)) {
             Reuse::Never
         } else if self.is_fresh(now) {
             Reuse::Fresh
@@ -249,10 +249,10 @@ mod tests {
 
     #[test]
     fn a_client_forces_one_revalidation_a_second_and_none_of_an_immutable_response() {
-        let reuse = |stored: &str, wish: &str, seconds| head(200, stored).reuse(&headers(wish), after(seconds));
-        for wish in ["cache-control: no-cache", "cache-control: max-age=0"] {
-            assert_eq!([0, 2].map(|seconds| reuse("cache-control: max-age=60", wish, seconds)), [Reuse::Fresh, Reuse::Never]);
-            assert_eq!(reuse("cache-control: max-age=60, immutable", wish, 2), Reuse::Fresh);
+        let reuse = |stored: &str, request: &str, seconds| head(200, stored).reuse(&headers(request), after(seconds));
+        for request in ["cache-control: no-cache", "cache-control: max-age=0"] {
+            assert_eq!([0, 2].map(|seconds| reuse("cache-control: max-age=60", request, seconds)), [Reuse::Fresh, Reuse::Never]);
+            assert_eq!(reuse("cache-control: max-age=60, immutable", request, 2), Reuse::Fresh);
         }
     }
 

@@ -49,7 +49,7 @@ impl From<Error> for Break {
 }
 
 /// Why one attempt stopped.
-enum Setback {
+enum AttemptError {
     /// Another attempt may help.
     Passing(Error),
     /// The node asks to come back after this time.
@@ -102,13 +102,13 @@ struct Hand {
 }
 
 impl Hand {
-    fn fail(&self, setback: Setback) {
+    fn fail(&self, failed: AttemptError) {
         let failures = self.failures.get();
         self.failures.set(failures + 1);
-        let (pause, error) = match setback {
-            Setback::Passing(error) => (PAUSE * 2_u32.pow(failures.min(ATTEMPTS)), error),
-            Setback::Busy(pause, error) => (pause, error),
-            Setback::Final(why) => return *self.out.borrow_mut() = Some(why),
+        let (pause, error) = match failed {
+            AttemptError::Passing(error) => (PAUSE * 2_u32.pow(failures.min(ATTEMPTS)), error),
+            AttemptError::Busy(pause, error) => (pause, error),
+            AttemptError::Final(why) => return *self.out.borrow_mut() = Some(why),
         };
         self.pause.set(pause);
         if failures + 1 >= ATTEMPTS {
@@ -141,7 +141,7 @@ impl<'a> Crew<'a> {
                         hand.pause.set(Duration::ZERO);
                         return Ok(Some((bytes, (range, Some((hand, body))))));
                     }
-                    Err(error) => hand.fail(Setback::Passing(error)),
+                    Err(error) => hand.fail(AttemptError::Passing(error)),
                 }
             }
             if let Some((_, mut body)) = reading {
@@ -159,7 +159,7 @@ impl<'a> Crew<'a> {
             tokio::time::sleep(hand.pause.get()).await;
             match open(&hand.node, self.wanted, range).await {
                 Ok(body) => return Ok((hand, body)),
-                Err(setback) => hand.fail(setback),
+                Err(failed) => hand.fail(failed),
             }
         }
     }
@@ -179,20 +179,20 @@ impl<'a> Crew<'a> {
 
 /// Asks a node for a range of the wanted version. Only the status is checked here, because the hash at the end proves
 /// the bytes.
-async fn open(node: &Client, wanted: &WantedBlob, range: &Range<u64>) -> Result<BytesAnswer, Setback> {
+async fn open(node: &Client, wanted: &WantedBlob, range: &Range<u64>) -> Result<BytesAnswer, AttemptError> {
     let mut request = node.read(&wanted.path()).insert_header((header::IF_MATCH, wanted.etag.as_str()));
     if *range != (0..wanted.size) {
         request = request.insert_header((header::RANGE, format!("bytes={}-{}", range.start, range.end - 1)));
     }
-    let response = node.answer(request.send()).await.map_err(Setback::Passing)?;
+    let response = node.answer(request.send()).await.map_err(AttemptError::Passing)?;
     match response.status() {
         StatusCode::PARTIAL_CONTENT => Ok(BytesAnswer { response, skip: 0 }),
         // This is the whole payload: a proxy may ignore the range.
         StatusCode::OK => Ok(BytesAnswer { response, skip: range.start }),
-        StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => Err(Setback::Final(Break::Changed)),
+        StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => Err(AttemptError::Final(Break::Changed)),
         _ => match client::busy(&response) {
-            Some(pause) => Err(Setback::Busy(pause, node.refusal(response).await)),
-            None => Err(Setback::Final(node.refusal(response).await.into())),
+            Some(pause) => Err(AttemptError::Busy(pause, node.refusal(response).await)),
+            None => Err(AttemptError::Final(node.refusal(response).await.into())),
         },
     }
 }

@@ -40,10 +40,10 @@ pub(crate) struct SessionQuery {
 pub(crate) async fn issue(
     _may: MayAdmin,
     request: HttpRequest,
-    wish: JsonBody<AccessKeyRequest>,
+    body: JsonBody<AccessKeyRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let AccessKeyRequest { name, may, seconds, bytes } = wish.0;
+    let AccessKeyRequest { name, may, seconds, bytes } = body.0;
     let key = service.issue_key(KeyRequest { name, scope: KeyScope::parse(may)?, seconds, bytes }).await?;
     note(&request, |details| {
         details.subject = Some(key.id.to_string());

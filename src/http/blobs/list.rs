@@ -48,11 +48,11 @@ pub(crate) struct ListParams {
 pub(crate) async fn list(
     _may: MayRead,
     request: HttpRequest,
-    wish: Query<ListParams>,
+    params: Query<ListParams>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let is_counted = wish.copies.as_deref().is_some_and(is_set);
-    let query = query(wish.into_inner())?;
+    let is_counted = params.copies.as_deref().is_some_and(is_set);
+    let query = query(params.into_inner())?;
     let page = service.store.list(&query)?;
     let (origin, now) = (origin_of(&request, &service.settings), (service.wall)());
     let shown = page.entries.iter().filter(|(blob, _)| !service.is_foreign_object(*blob));
@@ -77,34 +77,34 @@ pub(crate) fn describe(origin: &str, blob: BlobId, record: &Record, now: WallTim
     Some(BlobResponse::of_version(origin, blob, winner, now).conflict(record.versions().len() > 1))
 }
 
-fn query(wish: ListParams) -> Result<ListQuery, Error> {
+fn query(params: ListParams) -> Result<ListQuery, Error> {
     let bad = |detail: &str| Err(Error::Invalid("bad-query", detail.to_owned()));
     let set = |flag: &Option<String>| flag.as_deref().is_some_and(is_set);
-    let which = match (set(&wish.deleted), set(&wish.conflicts)) {
+    let which = match (set(&params.deleted), set(&params.conflicts)) {
         (false, false) => Which::Live,
         (true, false) => Which::Deleted,
         (false, true) => Which::Conflicts,
         (true, true) => return bad("`deleted` and `conflicts` cannot be combined; the list of conflicts already includes deleted blobs."),
     };
-    let order = match wish.order.as_deref() {
-        None if wish.name.is_some() => Order::Name,
+    let order = match params.order.as_deref() {
+        None if params.name.is_some() => Order::Name,
         None | Some("newest") => Order::Newest,
         Some("name") => Order::Name,
         Some("id") => Order::Id,
         Some(_) => return bad("`order` must be `newest`, `name` or `id`."),
     };
-    if wish.name.is_some() && order != Order::Name {
+    if params.name.is_some() && order != Order::Name {
         return bad("`name` can only be used with order=name.");
     }
     if which != Which::Live && order != Order::Newest {
         return bad("Deleted blobs and conflicts can only be listed newest first.");
     }
-    Ok(ListQuery { order, name: wish.name, which, after: wish.after, limit: page_limit(wish.limit)? })
+    Ok(ListQuery { order, name: params.name, which, after: params.after, limit: page_limit(params.limit)? })
 }
 
 /// How many entries a page has if the client asks for so many.
-pub(crate) fn page_limit(wish: Option<usize>) -> Result<usize, Error> {
-    match wish.unwrap_or(LIMIT) {
+pub(crate) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
+    match limit.unwrap_or(LIMIT) {
         0 => Err(Error::Invalid("bad-query", "`limit` must be at least 1.".to_owned())),
         limit => Ok(limit.min(MAX_LIMIT)),
     }

@@ -160,7 +160,7 @@ pub struct Causal {
     /// How many bytes the pending messages of other nodes have; see [`Message::length`].
     bytes: usize,
     early: Early,
-    retell_at: Option<Instant>,
+    retransmit_at: Option<Instant>,
     /// Whether this node stores its own messages without sending them.
     silent: bool,
     disk: VecDeque<AfterCausal>,
@@ -183,7 +183,7 @@ impl Causal {
             names: 0,
             bytes: 0,
             early: Early::default(),
-            retell_at: (!pending.is_empty()).then_some(now),
+            retransmit_at: (!pending.is_empty()).then_some(now),
             silent: false,
             disk: VecDeque::new(),
         };
@@ -214,7 +214,7 @@ impl Causal {
         if std::mem::take(&mut self.silent) {
             let own = self.pending.iter_mut().filter(|(id, _)| id.origin == self.me);
             own.for_each(|(_, pending)| pending.told = None);
-            self.retell(now, out);
+            self.retransmit(now, out);
             self.try_deliver(out);
         }
     }
@@ -338,7 +338,7 @@ impl Causal {
         self.bytes += self.weight(&message);
         let pending = self.pending.entry(id).or_default();
         (pending.message, pending.known_to, pending.told) = (Some(message.clone()), None, Some(now));
-        self.retell_at.get_or_insert(now + LOOKING);
+        self.retransmit_at.get_or_insert(now + LOOKING);
         self.disk.push_back(AfterCausal::Stored(id));
         out.push(CausalEffect::Store(message));
         if is_planted(Bug::HeldEarly) {
@@ -515,7 +515,7 @@ impl Causal {
             let since = pending.known_to.map_or(now, |(_, since)| since);
             (pending.known_to, pending.told) = (Some((from, since)), Some(now));
             answer.lacks.push(id);
-            self.retell_at.get_or_insert(now + LOOKING);
+            self.retransmit_at.get_or_insert(now + LOOKING);
         }
     }
 
@@ -620,7 +620,7 @@ impl Causal {
         let held: Vec<MessageId> = self.kept().collect();
         held.iter().for_each(|id| self.count(*id, self.me, number));
         self.pending.values_mut().for_each(|pending| pending.told = None);
-        self.retell(now, out);
+        self.retransmit(now, out);
         self.try_deliver(out);
         self.let_epochs_go();
     }

@@ -127,7 +127,7 @@ pub struct Ordered {
     /// The last slot whose decision is on disk or on its way there.
     decided: u64,
     /// The last slot whose batch was on this node's disk, as accepted, before it was decided here.
-    foreseen: u64,
+    last_accepted_early: u64,
     /// The greatest ballot of which this node heard a Commit, and the last slot that it committed.
     committed: Option<(Ballot, u64)>,
     ordered: BTreeMap<NodeId, u64>,
@@ -136,7 +136,7 @@ pub struct Ordered {
     /// Those of them that other nodes handed over.
     forwarded: Forwarded,
     /// The epoch to propose next. It is set when the present epoch is sealed.
-    wish: Option<Epoch>,
+    next_epoch: Option<Epoch>,
     coordinator: Option<Coordinator>,
     /// The greatest ballot heard of.
     seen: Option<Ballot>,
@@ -185,12 +185,12 @@ impl Ordered {
             promised,
             accepted,
             decided,
-            foreseen: 0,
+            last_accepted_early: 0,
             committed: None,
             ordered,
             waiting: BTreeMap::new(),
             forwarded: Forwarded::default(),
-            wish: None,
+            next_epoch: None,
             coordinator: None,
             followed: None,
             heard: now,
@@ -248,8 +248,8 @@ impl Ordered {
 
     /// The last slot whose batch was on this node's disk before it was decided here. After a crash that loses the
     /// decision, the node still knows that the batch's messages may be in that slot.
-    pub fn foreseen(&self) -> u64 {
-        self.foreseen
+    pub fn last_accepted_early(&self) -> u64 {
+        self.last_accepted_early
     }
 
     /// Whether the disk has that batch as accepted for the slot, and no other one is on its way there.
@@ -357,9 +357,9 @@ impl Ordered {
         }
     }
 
-    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it. `None` withdraws a wish.
-    pub fn wish(&mut self, next: Option<Epoch>) {
-        self.wish = next.filter(|next| self.epoch.may_become(next));
+    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it. `None` withdraws the proposal.
+    pub fn propose_epoch(&mut self, next: Option<Epoch>) {
+        self.next_epoch = next.filter(|next| self.epoch.may_become(next));
     }
 
     /// Another node says that a slot is decided, in a page of history or in a rumor.
@@ -388,7 +388,7 @@ impl Ordered {
         debug_assert_eq!(slot, self.decided + 1, "log slots must be decided in order");
         (self.decided, self.is_turn_of_writes) = (slot, batch.outcomes().is_none());
         if self.has_accepted_durably(slot, &batch) {
-            self.foreseen = slot;
+            self.last_accepted_early = slot;
         }
         self.silence = (std::mem::take(&mut self.step) * 2).clamp(ELECTION_TIMEOUT, MAX_ELECTION_TIMEOUT);
         self.accepted.retain(|accepted, _| *accepted > slot);
@@ -398,7 +398,7 @@ impl Ordered {
         }
         if let Some(next) = batch.next_epoch(&self.epoch) {
             self.epoch = next;
-            self.wish = None;
+            self.next_epoch = None;
             self.votes.retain(|voter, _| self.epoch.voters.contains(voter));
         }
         if let Some(coordinator) = &mut self.coordinator {
@@ -473,7 +473,7 @@ impl Ordered {
             self.roll_back(now, out);
         }
         if self.coordinator.as_ref().and_then(|coordinator| coordinator.untold).is_some_and(|(_, until)| until <= now) {
-            self.tell_commit(out);
+            self.send_commit(out);
         }
         self.ask_lagging_again(now, out);
         self.forwarded.gone(now).into_iter().for_each(|id| self.drop_waiting(id));
@@ -510,7 +510,7 @@ impl Ordered {
 
     /// Whether there is anything to decide that no node has proposed yet, as far as this node knows.
     fn has_new(&self) -> bool {
-        !self.waiting.is_empty() || self.wish.is_some() || self.has_writes
+        !self.waiting.is_empty() || self.next_epoch.is_some() || self.has_writes
     }
 
     /// Hands over the messages that were not handed over lately, as many as fit. The next call waits for the answer, or

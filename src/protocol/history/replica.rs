@@ -566,7 +566,9 @@ impl Replica {
             let slot = self.delivery.slot();
             for place in places.iter().filter(|place| place.id.origin == self.me) {
                 self.names.on_ordered(place.id.sequence);
-                out.extend(place.order.filter(|_| slot == self.ordered.foreseen()).map(|order| Effect::Ordered(place.id, order)));
+                out.extend(
+                    place.order.filter(|_| slot == self.ordered.last_accepted_early()).map(|order| Effect::Ordered(place.id, order)),
+                );
             }
             self.persist(changes, Then::Delivered(places), out);
             self.with_causal(world, out, |causal, now, out| causal.on_slot(now, slot, out));

@@ -103,7 +103,7 @@ impl HistoryClients {
     }
 
     /// Sends the answers that had to follow a persist.
-    fn tell(&mut self, out: &mut Outbox) {
+    fn send_answers(&mut self, out: &mut Outbox) {
         out.extend(self.told.drain(..).map(|(call, said)| Output::Reply(call, Reply::Say(Ok(said)))));
     }
 
@@ -111,7 +111,7 @@ impl HistoryClients {
     /// learns that the message is still pending.
     pub(super) fn stop(&mut self, error: &StoreError, key_taken: bool, out: &mut Outbox) {
         self.ends.clear();
-        self.tell(out);
+        self.send_answers(out);
         let lost = || if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) };
         for (id, waiting) in std::mem::take(&mut self.waiting) {
             let result = if waiting.durable { Ok(Said { id, standing: Standing::Pending }) } else { Err(lost()) };
@@ -187,7 +187,7 @@ impl<S: Store> Node<S> {
             }
             Effect::Delivered(place) => {
                 out.push(Output::Event(Event::Delivered(place)));
-                self.tell_client(place.id, Standing::Delivered(place), out);
+                self.reply_to_sender(place.id, Standing::Delivered(place), out);
             }
             Effect::Joined(founding) => {
                 // Answers to calls about the old history say nothing about the new one.
@@ -229,7 +229,7 @@ impl<S: Store> Node<S> {
     /// Clients that wait for a delivery get an answer as soon as their message is durable, now or later.
     pub(super) fn conclude_sayings(&mut self, out: &mut Outbox) {
         for (_, id) in std::mem::take(&mut self.history_clients.ends) {
-            self.tell_client(id, Standing::Pending, out);
+            self.reply_to_sender(id, Standing::Pending, out);
         }
         self.history_clients.waiting.values_mut().for_each(|waiting| waiting.until = None);
     }
@@ -239,11 +239,11 @@ impl<S: Store> Node<S> {
         waiting.durable = true;
         match waiting.until {
             Some(until) => drop(self.history_clients.ends.insert((until, id))),
-            None => self.tell_client(id, Standing::Pending, out),
+            None => self.reply_to_sender(id, Standing::Pending, out),
         }
     }
 
-    fn tell_client(&mut self, id: MessageId, standing: Standing, out: &mut Outbox) {
+    fn reply_to_sender(&mut self, id: MessageId, standing: Standing, out: &mut Outbox) {
         let call = self.waits_no_more(id);
         out.extend(call.map(|call| Output::Reply(call, Reply::Say(Ok(Said { id, standing })))));
     }
@@ -390,7 +390,7 @@ impl<S: Store> Node<S> {
         }
         while let Some((at, id)) = self.history_clients.ends.first().copied().filter(|(at, _)| *at <= now.instant) {
             self.history_clients.ends.remove(&(at, id));
-            self.tell_client(id, Standing::Pending, out);
+            self.reply_to_sender(id, Standing::Pending, out);
         }
         // Other nodes must still reach this one while its ordered writes are under way.
         let is_busy = self.history.is_retiring() || self.writes.has_writers();
@@ -415,7 +415,7 @@ impl<S: Store> Node<S> {
             out.push(Output::Persist(persist));
             self.history_clients.under_way.extend((persists > 0).then_some((persist_id, persists)));
         }
-        self.history_clients.tell(out);
+        self.history_clients.send_answers(out);
         Ok(())
     }
 

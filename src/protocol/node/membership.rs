@@ -59,14 +59,14 @@ impl<S: Store> Node<S> {
     pub(super) fn merge_members(&mut self, now: Now, from: NodeId, claims: Vec<Member>, out: &mut Outbox) {
         let changed = self.take_members(now, Informant::Node(from), claims, out);
         if changed.len() <= MAX_PUSHED_ON {
-            changed.into_iter().for_each(|id| self.rumor_queues.tell_member(id, Some(from)));
+            changed.into_iter().for_each(|id| self.rumor_queues.spread_member(id, Some(from)));
         }
     }
 
     /// Merges claims and suspicions that another node pushed, and pushes on those that are new here.
     pub(super) fn on_member_rumors(&mut self, now: Now, from: NodeId, members: Vec<Member>, suspicions: Vec<Suspicion>, out: &mut Outbox) {
         for id in self.take_members(now, Informant::Node(from), members, out) {
-            self.rumor_queues.tell_member(id, Some(from));
+            self.rumor_queues.spread_member(id, Some(from));
         }
         // This node does not probe the suspects because of others' suspicions: if every node did, there would be a
         // storm of probes.
@@ -80,7 +80,7 @@ impl<S: Store> Node<S> {
             if matches!(doubt, Doubt::Mine(Some(_))) {
                 self.charge(now, from, allowance::REFUTATION);
             }
-            self.tell_doubt(suspicion, doubt, Some(from), out);
+            self.spread_doubt(suspicion, doubt, Some(from), out);
         }
     }
 
@@ -292,11 +292,11 @@ impl<S: Store> Node<S> {
         if doubt == Doubt::Raised {
             self.counters.suspicions += 1;
         }
-        self.tell_doubt(suspicion, doubt, None, out);
+        self.spread_doubt(suspicion, doubt, None, out);
     }
 
     /// Passes on what a suspicion changed. `from` is the other node that has it.
-    fn tell_doubt(&mut self, suspicion: Suspicion, doubt: Doubt, from: Option<NodeId>, out: &mut Outbox) {
+    fn spread_doubt(&mut self, suspicion: Suspicion, doubt: Doubt, from: Option<NodeId>, out: &mut Outbox) {
         match doubt {
             Doubt::Known => return,
             Doubt::Mine(incarnation) => {
@@ -306,7 +306,7 @@ impl<S: Store> Node<S> {
             Doubt::Raised => out.push(Output::Event(Event::MemberChanged(suspicion.id, MemberState::Suspect))),
             Doubt::Confirmed => self.counters.confirmations += 1,
         }
-        self.rumor_queues.tell_suspicion(suspicion, from);
+        self.rumor_queues.spread_suspicion(suspicion, from);
     }
 
     /// Calls the members that this node itself suspects, and tells them of the suspicion.
@@ -323,7 +323,7 @@ impl<S: Store> Node<S> {
         self.counters.deaths += dead.len() as u64;
         let ids: Vec<NodeId> = dead.iter().map(|member| member.id).collect();
         self.keep_members(dead, None, out);
-        ids.into_iter().for_each(|id| self.rumor_queues.tell_member(id, None));
+        ids.into_iter().for_each(|id| self.rumor_queues.spread_member(id, None));
     }
 
     /// A peer asks whether this node reaches another one. Returns the answer, or `None` if it has to wait for that
@@ -547,7 +547,7 @@ impl<S: Store> Node<S> {
             Err(error) => out.push(Output::Reply(call, Reply::Forget(Err(error)))),
             Ok(member) => {
                 out.push(Output::Event(Event::MemberChanged(id, member.state)));
-                self.rumor_queues.tell_member(id, None);
+                self.rumor_queues.spread_member(id, None);
                 let after = After { forgotten: Some((call, member.clone())), ..After::default() };
                 self.persist(Persist { members: vec![member], ..Persist::default() }, after, out);
             }

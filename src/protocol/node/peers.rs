@@ -172,7 +172,7 @@ impl<S: Store> Node<S> {
             // This is no misbehaviour: news of a new member may be on its way.
             let heard = self.hears(now, request);
             if heard == Err(NotAdmitted::Expelled) {
-                self.tell_expelled(now, request.sender);
+                self.notify_expelled(now, request.sender);
             } else if heard == Err(NotAdmitted::Uninvited) {
                 self.on_uninvited(now, &request.body, out);
             }

@@ -18,7 +18,7 @@ use crate::model::record::Record;
 use crate::model::time::Now;
 use crate::model::version::Content;
 use crate::node::sync::Via;
-use crate::node::{After, HolderSearch, Node, Purpose, tell_no_holder};
+use crate::node::{After, HolderSearch, Node, Purpose, reply_no_holder};
 use crate::placement::transfer::{Choice, MAX_WANTS};
 use crate::placement::{Context, Effect, Placement};
 use crate::planted::{Bug, is_planted};
@@ -259,13 +259,13 @@ impl<S: Store> Node<S> {
                 // A repair round wants the payload again if this node still has to keep it.
                 Choice::Nobody if self.placement.copies().is_some() && !self.transfers.is_coming(hash) => {
                     self.placement.on_no_holder(now.instant, hash);
-                    tell_no_holder(self.transfers.drop_want(hash), out);
+                    reply_no_holder(self.transfers.drop_want(hash), out);
                 }
                 Choice::Nobody => {
                     let in_vain = !self.transfers.is_coming(hash);
                     let waiters = self.transfers.pause(hash, now.instant);
                     out.extend(in_vain.then_some(Output::Event(Event::NoHolder(hash))));
-                    tell_no_holder(waiters, out);
+                    reply_no_holder(waiters, out);
                     if self.credentials.is_some()
                         && !is_planted(Bug::FirstSizeKept)
                         && let Some(named) = self.with_placement(now, out, |placement, cx| placement.as_any_owner_names(cx, hash))?
@@ -279,7 +279,7 @@ impl<S: Store> Node<S> {
                     if self.transfers.is_coming(hash) {
                         self.transfers.pause(hash, now.instant);
                     } else {
-                        tell_no_holder(self.transfers.drop_want(hash), out);
+                        reply_no_holder(self.transfers.drop_want(hash), out);
                     }
                 }
                 Choice::Holder(from) => match self.transfers.start(hash, from, &self.membership, now.instant) {

@@ -275,7 +275,7 @@ impl<S: Store> Node<S> {
         self.expel_with_owners(now, &mut members, out);
         for member in &members {
             out.push(Output::Event(Event::MemberChanged(member.id, member.state)));
-            self.rumor_queues.tell_member(member.id, None);
+            self.rumor_queues.spread_member(member.id, None);
         }
         self.persist(Persist { members, ..Persist::default() }, After { forgotten: Some((call, member)), ..After::default() }, out);
     }
@@ -301,7 +301,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Sends the expelled node with that key the proof of it, now and then, so that it stops calling.
-    pub(super) fn tell_expelled(&mut self, now: Now, key: NodeId) {
+    pub(super) fn notify_expelled(&mut self, now: Now, key: NodeId) {
         if let Some(member) = self.membership.caller(key).filter(|_| now.instant >= self.next_proof) {
             self.next_proof = now.instant + PROOF_INTERVAL;
             self.rumor_queues.push_member(member.id, member.id);

@@ -46,7 +46,7 @@ pub struct LeaseId(u64);
 
 /// A reader that waits for certain bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WishId(u64);
+pub struct ReaderId(u64);
 
 #[derive(Debug)]
 struct Lease {
@@ -69,14 +69,14 @@ pub struct Parts {
     /// At most one for each transfer.
     leases: BTreeMap<LeaseId, Lease>,
     /// At most one for each reader.
-    wishes: BTreeMap<WishId, u64>,
+    readers: BTreeMap<ReaderId, u64>,
     ids: Sequence,
 }
 
 impl Parts {
     /// For a payload of `size` bytes, of which nothing is here.
     pub fn new(size: u64) -> Self {
-        Self { size, here: BTreeMap::new(), leases: BTreeMap::new(), wishes: BTreeMap::new(), ids: Sequence::default() }
+        Self { size, here: BTreeMap::new(), leases: BTreeMap::new(), readers: BTreeMap::new(), ids: Sequence::default() }
     }
 
     /// For a payload of which some ranges are here already: whole groups, and the last.
@@ -88,9 +88,9 @@ impl Parts {
 
     /// The next part to fetch; `None` if everything is here or on its way, for now.
     pub fn next(&mut self, now: Instant) -> Option<(LeaseId, Range<u64>)> {
-        let wished = self.wishes.values().copied().collect::<Vec<_>>();
-        let wished = wished.into_iter().find_map(|at| self.take_stalled(now, Some(at)).or_else(|| self.free(at)));
-        let range = wished.or_else(|| self.free(0)).or_else(|| self.take_stalled(now, None)).or_else(|| self.split(now))?;
+        let awaited = self.readers.values().copied().collect::<Vec<_>>();
+        let awaited = awaited.into_iter().find_map(|at| self.take_stalled(now, Some(at)).or_else(|| self.free(at)));
+        let range = awaited.or_else(|| self.free(0)).or_else(|| self.take_stalled(now, None)).or_else(|| self.split(now))?;
         let id = LeaseId(self.ids.next());
         self.leases.insert(id, Lease { at: range.start, end: range.end, brought: 0, begun: now, last: now });
         Some((id, range))
@@ -167,15 +167,15 @@ impl Parts {
     }
 
     /// A reader waits for the bytes at `offset`.
-    pub fn wish(&mut self, offset: u64) -> WishId {
-        let id = WishId(self.ids.next());
-        self.wishes.insert(id, offset);
+    pub fn prioritize(&mut self, offset: u64) -> ReaderId {
+        let id = ReaderId(self.ids.next());
+        self.readers.insert(id, offset);
         id
     }
 
     /// The reader no longer waits.
-    pub fn fulfil(&mut self, wish: WishId) {
-        self.wishes.remove(&wish);
+    pub fn release_reader(&mut self, reader: ReaderId) {
+        self.readers.remove(&reader);
     }
 
     fn insert(&mut self, range: Range<u64>) {
@@ -286,11 +286,11 @@ mod tests {
     fn a_reader_does_not_wait_for_a_stalled_holder_until_everything_else_is_here() {
         let mut parts = Parts::new(SIZE);
         parts.next(at(0)).unwrap();
-        let wish = parts.wish(5);
+        let reader = parts.prioritize(5);
         assert_eq!(parts.next(at(2)).unwrap().1, PART..2 * PART);
         assert_eq!(parts.next(at(3)).unwrap().1, 0..PART, "the part it waits for has stalled");
-        parts.fulfil(wish);
-        parts.wish(4 * PART + GROUP + 1);
+        parts.release_reader(reader);
+        parts.prioritize(4 * PART + GROUP + 1);
         assert_eq!(parts.next(at(3)).unwrap().1, 4 * PART + GROUP..5 * PART, "what a reader waits for comes first");
         parts.check();
     }
@@ -329,14 +329,14 @@ mod tests {
             let resumed: Vec<_> = kept.iter().map(|n| group(n * GROUP)).filter(|range| range.start < size).collect();
             let mut parts = Parts::resume(size, resumed);
             let mut taken = parts.received();
-            let (mut leases, mut now, mut wishes) = (Vec::new(), Instant(0), Vec::new());
+            let (mut leases, mut now, mut readers) = (Vec::new(), Instant(0), Vec::new());
             for (step, which, amount) in steps {
                 now = Instant(now.0 + amount * 10_000);
                 match (step, leases.get(which).copied()) {
                     (0, _) => leases.extend(parts.next(now).map(|(id, _)| id)),
                     (1, Some(id)) => { parts.end(id); leases.retain(|lease| *lease != id) }
-                    (2, _) => wishes.push(parts.wish(amount * 70_000)),
-                    (3, _) => wishes.pop().into_iter().for_each(|wish| parts.fulfil(wish)),
+                    (2, _) => readers.push(parts.prioritize(amount * 70_000)),
+                    (3, _) => readers.pop().into_iter().for_each(|reader| parts.release_reader(reader)),
                     (_, Some(id)) => for _ in 0..amount {
                         let Some(start) = parts.expects(id) else { break };
                         prop_assert!(parts.arrived(id, group(start), now));

@@ -102,14 +102,14 @@ pub struct RumorBatch {
 
 impl RumorQueues {
     /// The claim about a member has changed, because `from` said so or this node found out. Some peers must be told.
-    pub fn tell_member(&mut self, about: NodeId, from: Option<NodeId>) {
+    pub fn spread_member(&mut self, about: NodeId, from: Option<NodeId>) {
         if self.news.members.len() < MAX_QUEUED {
             self.news.members.entry(about).or_insert(from);
         }
     }
 
     /// A suspicion was raised or confirmed. Some peers must be told.
-    pub fn tell_suspicion(&mut self, suspicion: Suspicion, from: Option<NodeId>) {
+    pub fn spread_suspicion(&mut self, suspicion: Suspicion, from: Option<NodeId>) {
         if self.news.suspicions.len() < MAX_QUEUED {
             self.news.suspicions.entry(suspicion).or_insert(from);
         }
@@ -286,10 +286,10 @@ mod tests {
     fn however_much_is_news_it_goes_out_once_in_a_tenth_of_a_second() {
         let mut rumor_queues = RumorQueues::default();
         let at = |millis: u64| Instant(millis * 1000);
-        rumor_queues.tell_member(node(2), Some(node(3)));
+        rumor_queues.spread_member(node(2), Some(node(3)));
         assert_eq!(rumor_queues.due_news(at(5)).map(|news| news.except()), Some(vec![node(2), node(3)]), "after a quiet time at once");
-        (0..10_000).for_each(|n: u64| rumor_queues.tell_member(NodeId(uuid::Uuid::from_u128(u128::from(n))), None));
-        rumor_queues.tell_suspicion(Suspicion { id: node(2), incarnation: 1, by: node(3) }, None);
+        (0..10_000).for_each(|n: u64| rumor_queues.spread_member(NodeId(uuid::Uuid::from_u128(u128::from(n))), None));
+        rumor_queues.spread_suspicion(Suspicion { id: node(2), incarnation: 1, by: node(3) }, None);
         assert_eq!((rumor_queues.due_news(at(104)), rumor_queues.deadline()), (None, Some(at(105))));
         let news = rumor_queues.due_news(at(105)).expect("it is time");
         assert_eq!((news.members.len(), news.suspicions.len(), news.except()), (MAX_QUEUED, 1, vec![]));
@@ -299,8 +299,8 @@ mod tests {
     #[test]
     fn news_do_not_go_to_whom_they_are_from_or_about() {
         let mut rumor_queues = RumorQueues::default();
-        rumor_queues.tell_member(node(2), Some(node(3)));
-        rumor_queues.tell_suspicion(Suspicion { id: node(4), incarnation: 1, by: node(5) }, Some(node(6)));
+        rumor_queues.spread_member(node(2), Some(node(3)));
+        rumor_queues.spread_suspicion(Suspicion { id: node(4), incarnation: 1, by: node(5) }, Some(node(6)));
         let news = rumor_queues.due_news(Instant(0)).expect("at once");
         (2..8).for_each(|n| rumor_queues.push_news(node(n), &news));
         let told = |rumor_queues: &mut RumorQueues, n: u8| {

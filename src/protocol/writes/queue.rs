@@ -18,7 +18,7 @@ use crate::model::time::Instant;
 use crate::store::Store;
 use crate::wire::{Request, Submission, Submitted, WriteRequest};
 
-/// Another node's request, or its wish for a slot, is forgotten if it is not repeated for this long.
+/// Another node's request, or its demand for a slot, is forgotten if it is not repeated for this long.
 const TTL: Duration = Duration::from_secs(3);
 /// How long requests go through other voters after a call to the coordinator has failed.
 const DETOUR: Duration = Duration::from_secs(2);
@@ -55,7 +55,7 @@ pub(super) struct Queue {
     unsent: BTreeSet<u64>,
     /// A slot that some node waits for, and when that is forgotten.
     wanted: Option<(u64, Instant)>,
-    is_wish_unsent: bool,
+    is_slot_request_unsent: bool,
     calls: usize,
     /// The coordinator that this node followed when it last sent something.
     followed: Option<NodeId>,
@@ -113,7 +113,7 @@ impl Queue {
         // A node that still waits after the next slot asks again.
         if slot > cx.history.decided() {
             self.wanted = Some((cx.history.decided() + 1, cx.now.instant + TTL));
-            self.is_wish_unsent |= is_own;
+            self.is_slot_request_unsent |= is_own;
         }
     }
 
@@ -175,7 +175,7 @@ impl Queue {
         if std::mem::replace(&mut self.followed, followed) != followed {
             (self.target, self.paused_until, self.detour_until) = (followed, Instant(0), Instant(0));
             self.repeat(cx.me(), |_| true);
-            self.is_wish_unsent = true;
+            self.is_slot_request_unsent = true;
         }
         if followed.is_some() && self.detour_until <= cx.now.instant {
             self.target = followed;
@@ -184,12 +184,12 @@ impl Queue {
         if followed == Some(cx.me()) && cx.history.may_judge() {
             return;
         }
-        self.is_wish_unsent &= self.wants_slot(cx.history.decided());
-        while self.calls < MAX_CALLS && (!self.unsent.is_empty() || self.is_wish_unsent) {
+        self.is_slot_request_unsent &= self.wants_slot(cx.history.decided());
+        while self.calls < MAX_CALLS && (!self.unsent.is_empty() || self.is_slot_request_unsent) {
             let is_usable = |voter: &NodeId| cx.members.is_live(*voter) && cx.members.speaks_for_history(*voter);
             let any = || cx.history.voters().voters.iter().copied().filter(is_usable).choose(cx.rng);
             let Some(target) = self.target.filter(is_usable).or_else(any) else { return };
-            let slot = self.wanted.map(|(slot, _)| slot).filter(|_| std::mem::take(&mut self.is_wish_unsent));
+            let slot = self.wanted.map(|(slot, _)| slot).filter(|_| std::mem::take(&mut self.is_slot_request_unsent));
             let submission = Submission { history, requests: self.take_unsent(cx.now.instant), slot };
             self.calls += usize::from(cx.call(target, Request::Submit(submission), WritePurpose::Submit));
         }
@@ -218,7 +218,7 @@ impl Queue {
             Some(Submitted { taken: false, .. }) | None => {
                 (self.target, self.paused_until, self.detour_until) = (None, now + CHECK_INTERVAL / 2, now + DETOUR);
                 self.waiting.values_mut().for_each(|queued| queued.sent = Instant(0));
-                self.is_wish_unsent = true;
+                self.is_slot_request_unsent = true;
             }
         }
     }

@@ -43,11 +43,11 @@ impl Changes {
     /// Announces the payloads that are here.
     pub(super) fn fetched(&self, wanted: Vec<(ContentHash, EventData)>, results: &[(ContentHash, Result<(), FetchError>)]) {
         let came = |hash: &ContentHash| results.iter().any(|(found, result)| found == hash && result.is_ok());
-        self.tell(wanted.into_iter().filter(|(hash, _)| came(hash)).map(|(_, change)| change));
+        self.announce(wanted.into_iter().filter(|(hash, _)| came(hash)).map(|(_, change)| change));
     }
 
-    pub(super) fn tell(&self, changes: impl IntoIterator<Item = EventData>) {
-        changes.into_iter().for_each(|change| self.feed.tell(change));
+    pub(super) fn announce(&self, changes: impl IntoIterator<Item = EventData>) {
+        changes.into_iter().for_each(|change| self.feed.announce(change));
     }
 
     /// This node calls another one. The returned function notes the exchange, if it is one; call it on success.
@@ -64,7 +64,7 @@ impl Changes {
             self.exchanged.note(from, self.me);
         }
         if let Request::Acks(acks) = request {
-            self.tell(acks.acks.iter().filter(|_| self.feed.is_heard()).map(|ack| holder(ack.id, from)));
+            self.announce(acks.acks.iter().filter(|_| self.feed.is_heard()).map(|ack| holder(ack.id, from)));
         }
     }
 
@@ -72,13 +72,13 @@ impl Changes {
         if let Event::MemberChanged(id, state) = event
             && self.feed.is_heard()
         {
-            self.feed.tell(EventData::Member { id: id.to_string(), state: state.name() });
+            self.feed.announce(EventData::Member { id: id.to_string(), state: state.name() });
         }
     }
 
     fn called(&self, from: NodeId, to: Option<NodeId>, kind: &'static str) {
         if let Some(to) = to.filter(|_| self.feed.is_heard()) {
-            self.feed.tell(EventData::Exchange { from: from.to_string(), to: to.to_string(), kind });
+            self.feed.announce(EventData::Exchange { from: from.to_string(), to: to.to_string(), kind });
         }
     }
 }

@@ -162,7 +162,7 @@ impl Core {
         while self.goes_on()
             && let Some((Writing { token, history, told, .. }, result)) = self.persists.written()
         {
-            self.changes.tell(told.into_iter().filter(|_| result.is_ok()));
+            self.changes.announce(told.into_iter().filter(|_| result.is_ok()));
             self.outlets.history_persists.send_modify(|history_persists| history_persists.done += history);
             self.handle(Input::Persisted(token, result));
         }

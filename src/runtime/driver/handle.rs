@@ -96,12 +96,13 @@ pub(super) struct HistoryPersists {
 /// Makes a handle for a core over that store, and the inbox that the handle sends to.
 pub fn channel(store: Store) -> (Handle, Inbox) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING);
-    let (telling, delivered) = watch::channel(0);
-    let (tell_joined, joined) = watch::channel(());
+    let (send_delivered, delivered) = watch::channel(0);
+    let (send_joined, joined) = watch::channel(());
     let (count_persists, history_persists) = watch::channel(HistoryPersists::default());
     let (feed, exchanged, published) = (Feed::default(), Exchanged::default(), Arc::default());
     let changes = Changes { feed: feed.clone(), exchanged: exchanged.clone(), me: store.identity().id };
-    let outlets = Outlets { delivered: telling, joined: tell_joined, history_persists: count_persists, published: Arc::clone(&published) };
+    let outlets =
+        Outlets { delivered: send_delivered, joined: send_joined, history_persists: count_persists, published: Arc::clone(&published) };
     let handle = Handle { store, messages: sender, delivered, joined, history_persists, changes: feed, exchanged, published };
     (handle, Inbox { messages: receiver, changes, outlets })
 }

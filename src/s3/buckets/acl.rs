@@ -19,7 +19,7 @@ const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 impl Call {
     /// Whether the request's canned ACL is public or private; `None` if it has none, or one that changes nothing.
     pub(crate) fn wants_public(&self, config: &BucketConfig) -> Result<Option<bool>, ApiError> {
-        match self.wish("x-amz-acl") {
+        match self.header_or_query("x-amz-acl") {
             None | Some("" | "bucket-owner-full-control" | "bucket-owner-read") => Ok(None),
             Some("private") => Ok(Some(false)),
             Some("public-read" | "public-read-write" | "authenticated-read") if config.access_block().block_acls => {
@@ -34,7 +34,7 @@ impl Call {
     /// The same for a request that sets an ACL, which may also list its grants.
     fn sets_public(&self, config: &BucketConfig, policy: Option<dto::AccessControlPolicy>) -> Result<Option<bool>, ApiError> {
         let Some(policy) = policy else { return self.wants_public(config) };
-        if self.wish("x-amz-acl").is_some_and(|canned| !canned.is_empty()) {
+        if self.header_or_query("x-amz-acl").is_some_and(|canned| !canned.is_empty()) {
             return Err(api_error!(InvalidRequest, "A request may have a canned ACL or a list of grants, but not both."));
         }
         if policy.owner.and_then(|owner| owner.id).is_some_and(|id| !id.is_empty() && Some(id) != self.owner().id) {
@@ -106,7 +106,8 @@ pub(crate) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -
     }
     let Some(acl) = acl else {
         // The bucket's owner has full control of every object anyway.
-        call.wish("x-amz-acl").ok_or_else(|| api_error!(InvalidRequest, "The request needs a canned ACL or a list of grants."))?;
+        call.header_or_query("x-amz-acl")
+            .ok_or_else(|| api_error!(InvalidRequest, "The request needs a canned ACL or a list of grants."))?;
         return Ok(S3Response::new(Default::default()));
     };
     call.audit(format!("public={}", acl == Acl::PublicRead));

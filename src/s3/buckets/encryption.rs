@@ -11,7 +11,7 @@ pub(crate) const HEADER: &str = "x-amz-server-side-encryption";
 /// The only algorithm: encryption with keys that the server manages.
 pub(crate) const AES256: &str = "AES256";
 
-/// Checks that the node can meet the wish for that algorithm.
+/// Checks that the node can honour a request for that algorithm.
 pub(crate) fn check(call: &Call, algorithm: &str) -> Result<(), ApiError> {
     if algorithm != AES256 {
         Err(api_error!(NotImplemented, "The only supported server-side encryption is {AES256}; nothing was changed."))

@@ -58,7 +58,7 @@ pub struct Arrived {
 }
 
 /// The write of a payload that has passed the checks of quotas. It holds the bytes and their space until it is dropped.
-pub(crate) struct Cleared {
+pub(crate) struct ReservedWrite {
     pub(crate) write: Write,
     pub(crate) generation: Generation,
     _pin: Pin,
@@ -154,12 +154,12 @@ impl Blobs {
         let blobs = self.clone();
         let publishing = async move {
             let author = arrived.first().map(|arrived| arrived.author.clone()).unwrap_or_default();
-            let mut cleared = Vec::with_capacity(arrived.len());
+            let mut reserved = Vec::with_capacity(arrived.len());
             for arrived in arrived {
-                cleared.push(blobs.clear(blob, arrived, &options).await?);
+                reserved.push(blobs.reserve(blob, arrived, &options).await?);
             }
-            blobs.charge(&author, &cleared).await?;
-            let writes = cleared.iter().map(|cleared| blobs.write(&author, cleared.write.clone(), Some(cleared.generation)));
+            blobs.charge(&author, &reserved).await?;
+            let writes = reserved.iter().map(|reserved| blobs.write(&author, reserved.write.clone(), Some(reserved.generation)));
             let results = join_all(writes).await;
             for written in results.iter().flatten() {
                 blobs.on_published(written).await;
@@ -170,7 +170,7 @@ impl Blobs {
     }
 
     /// Describes the write of a payload, and reserves its space in its bucket.
-    pub(crate) async fn clear(&self, blob: Option<BlobId>, arrived: Arrived, options: &WriteOptions) -> Result<Cleared, Error> {
+    pub(crate) async fn reserve(&self, blob: Option<BlobId>, arrived: Arrived, options: &WriteOptions) -> Result<ReservedWrite, Error> {
         let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, kind, author } = arrived;
         let payload = Payload { hash, sha256, size, media_type, kind };
         let _space = match blob {
@@ -184,17 +184,17 @@ impl Blobs {
         }
         let mut write = options.write(blob, Change::Put(payload));
         write.condition.0.extend(is_create_only.then_some(Precondition::AbsentOrSame));
-        Ok(Cleared { write, generation, _pin: pin, _space })
+        Ok(ReservedWrite { write, generation, _pin: pin, _space })
     }
 
     /// Charges the author's key for these writes, or for none of them.
-    pub(crate) async fn charge(&self, author: &Principal, cleared: &[Cleared]) -> Result<(), Error> {
+    pub(crate) async fn charge(&self, author: &Principal, reserved: &[ReservedWrite]) -> Result<(), Error> {
         let mut cost = 0;
-        for Cleared { write, .. } in cleared {
+        for ReservedWrite { write, .. } in reserved {
             let Change::Put(payload) = &write.change else { continue };
             if limited_key(author).is_some() {
                 // A charge is never refunded.
-                Box::pin(self.foresee(write, &Content::Payload(payload.clone()))).await?;
+                Box::pin(self.check_preconditions(write, &Content::Payload(payload.clone()))).await?;
             }
             // The key has already paid for a multipart upload, part by part.
             cost += if upload_of(payload).is_none() { version_cost(payload) } else { 0 };
@@ -205,12 +205,12 @@ impl Blobs {
     /// Refuses an upload before its body is read, if its preconditions are sure to fail.
     pub async fn check_condition(&self, blob: Option<BlobId>, options: &WriteOptions) -> Result<(), Error> {
         // A client's preconditions do not depend on the new content.
-        Box::pin(self.foresee(&options.write(blob, Change::Delete), &Content::Tombstone)).await
+        Box::pin(self.check_preconditions(&options.write(blob, Change::Delete), &Content::Tombstone)).await
     }
 
     /// Fails if the preconditions of a write do not hold for the latest record. A request that may be a repeat passes,
     /// because the winner may be its own earlier attempt.
-    async fn foresee(&self, write: &Write, content: &Content) -> Result<(), Error> {
+    async fn check_preconditions(&self, write: &Write, content: &Content) -> Result<(), Error> {
         let check = || {
             let record = write.blob.map(|blob| self.store.blob(blob)).transpose()?.flatten().unwrap_or_default();
             Ok::<_, Error>(write.condition.check(&record, content))

@@ -43,17 +43,17 @@ impl Buckets {
         let publishing = async move {
             let blobs = &buckets.blobs;
             buckets.require(&bucket, &required).await?;
-            let mut cleared = blobs.clear(Some(blob), arrived, &options).await?;
+            let mut reserved = blobs.reserve(Some(blob), arrived, &options).await?;
             if let RequiredBucket::Incarnation(incarnation) = required {
-                cleared.write.condition.0.push(Precondition::Incarnation(incarnation));
+                reserved.write.condition.0.push(Precondition::Incarnation(incarnation));
             }
-            blobs.charge(&author, std::slice::from_ref(&cleared)).await?;
-            let written = buckets.write(&author, &bucket, &required, &cleared.write, Some(cleared.generation)).await?;
+            blobs.charge(&author, std::slice::from_ref(&reserved)).await?;
+            let written = buckets.write(&author, &bucket, &required, &reserved.write, Some(reserved.generation)).await?;
             blobs.on_published(&written).await;
             if let Some(upload) = written.payload.as_ref().and_then(upload_of) {
                 buckets.store.multipart(upload).mark_completed();
             }
-            drop(cleared);
+            drop(reserved);
             buckets.acknowledge(&bucket, written, &options).await
         };
         self.blobs.tasks.spawn(publishing).await.map_err(|_| Error::Stopped)?

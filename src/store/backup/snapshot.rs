@@ -22,7 +22,7 @@ const OMITTED_TABLES: [u8; 6] = [
     tables::UNSENT.number,
     tables::OFFLOADED.number,
     tables::SPARE.number,
-    tables::DOOMED.number,
+    tables::UNDELETED.number,
 ];
 /// The single values that belong to one identity or one journal. The usage is written separately.
 const OMITTED_VALUES: [&str; 5] = [tables::SECRET, tables::INCARNATION, tables::JOURNAL_KEY, tables::JOURNALED, tables::USAGE];

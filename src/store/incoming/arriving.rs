@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::placement::parts::WishId;
+use gossip_cdn_protocol::placement::parts::ReaderId;
 use tokio::time::Instant;
 
 use super::arrivals::Arrival;
@@ -41,14 +41,14 @@ impl Drop for Arriving {
 }
 
 /// Bytes that a reader waits for. Transfers fetch them before others.
-struct Wish<'a> {
+struct WaitingReader<'a> {
     arrival: &'a Arrival,
-    id: WishId,
+    id: ReaderId,
 }
 
-impl Drop for Wish<'_> {
+impl Drop for WaitingReader<'_> {
     fn drop(&mut self) {
-        self.arrival.state().parts.fulfil(self.id);
+        self.arrival.state().parts.release_reader(self.id);
     }
 }
 
@@ -64,7 +64,7 @@ impl Arriving {
         let mut changed = self.arrival.changed.subscribe();
         let mut groups = changed.borrow_and_update().groups;
         let mut deadline = Instant::now() + STALL_TIMEOUT;
-        let mut wish = None;
+        let mut reader = None;
         loop {
             {
                 let mut state = self.arrival.state();
@@ -75,7 +75,7 @@ impl Arriving {
                 if state.over && state.transfers == 0 {
                     return Err(Stalled);
                 }
-                wish.get_or_insert_with(|| Wish { arrival: &self.arrival, id: state.parts.wish(offset) });
+                reader.get_or_insert_with(|| WaitingReader { arrival: &self.arrival, id: state.parts.prioritize(offset) });
             }
             match tokio::time::timeout_at(deadline, changed.changed()).await {
                 Ok(Ok(())) => {}

@@ -32,28 +32,25 @@ pub enum Subject {
 
 /// A row of the schedule.
 #[derive(Debug, Clone)]
-pub struct Appointment {
+pub struct ScheduledTask {
     /// What to examine; `None` if the row is damaged.
     pub subject: Option<Subject>,
     row: Vec<u8>,
 }
 
 impl Store {
-    /// At most `limit` appointments that are due at `now`, the earliest first. Reads no other row.
-    pub fn appointments(&self, now: WallTime, limit: usize) -> Result<Vec<Appointment>, StoreError> {
+    /// At most `limit` tasks that are due at `now`, the earliest first. Reads no other row.
+    pub fn due_tasks(&self, now: WallTime, limit: usize) -> Result<Vec<ScheduledTask>, StoreError> {
         let end = now.0.saturating_add(1).to_be_bytes();
-        let appointment =
-            |row: &[u8]| Appointment { subject: row.get(16..).and_then(|json| tables::from_json(json).ok()), row: row.to_vec() };
-        reading(|| {
-            self.shared.view()?.range(tables::SCHEDULE, ..&end[..])?.take(limit).map(|row| Ok(appointment(row?.0.value()))).collect()
-        })
+        let task = |row: &[u8]| ScheduledTask { subject: row.get(16..).and_then(|json| tables::from_json(json).ok()), row: row.to_vec() };
+        reading(|| self.shared.view()?.range(tables::SCHEDULE, ..&end[..])?.take(limit).map(|row| Ok(task(row?.0.value()))).collect())
     }
 
-    /// Removes appointments and makes new ones, in one commit.
-    pub async fn reschedule(&self, done: Vec<Appointment>, next: Vec<(WallTime, Subject)>) -> Result<(), StoreError> {
+    /// Removes tasks and makes new ones, in one commit.
+    pub async fn reschedule(&self, done: Vec<ScheduledTask>, next: Vec<(WallTime, Subject)>) -> Result<(), StoreError> {
         let added =
             reading(|| next.iter().map(|(due, subject)| Ok((row(*due, Stamp(0), subject)?, true))).collect::<Result<Vec<_>, Error>>())?;
-        let rows = done.into_iter().map(|appointment| (appointment.row, false)).chain(added).collect();
+        let rows = done.into_iter().map(|task| (task.row, false)).chain(added).collect();
         self.shared.queue.ask(|reply| Request::Schedule(rows, reply)).await
     }
 }

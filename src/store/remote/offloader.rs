@@ -83,10 +83,10 @@ impl Offloader {
         if is_adopting {
             self.store.change_remote(RemoteChange::Adopt).await?;
         }
-        let (unsent, doomed) = reading(|| self.due(*behind)).map_err(io::Error::other)?;
+        let (unsent, undeleted) = reading(|| self.due(*behind)).map_err(io::Error::other)?;
         *behind = unsent.get(PAGE - 1).map(|name| name.hash);
-        let has_more = is_adopting || behind.is_some() || doomed.len() == PAGE;
-        Self::each(unsent, |name| self.send(name)).await.and(Self::each(doomed, |name| self.delete(name)).await).map(|()| has_more)
+        let has_more = is_adopting || behind.is_some() || undeleted.len() == PAGE;
+        Self::each(unsent, |name| self.send(name)).await.and(Self::each(undeleted, |name| self.delete(name)).await).map(|()| has_more)
     }
 
     /// Tries all, and returns the first failure.
@@ -98,8 +98,8 @@ impl Offloader {
         let (view, start) = (self.store.shared.view()?, behind.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0)));
         let unsent = view.range(tables::UNSENT, (start, Bound::Unbounded))?.take(PAGE);
         let unsent = unsent.map(|row| row.map(|(hash, serial)| ObjectName { hash: ContentHash(*hash.value()), serial: serial.value() }));
-        let doomed = view.range(tables::DOOMED, ..)?.take(PAGE).map(|row| row.map(|(key, _)| tables::doomed_name(key.value())));
-        Ok((unsent.collect::<Result<_, _>>()?, doomed.collect::<Result<_, _>>()?))
+        let undeleted = view.range(tables::UNDELETED, ..)?.take(PAGE).map(|row| row.map(|(key, _)| tables::undeleted_name(key.value())));
+        Ok((unsent.collect::<Result<_, _>>()?, undeleted.collect::<Result<_, _>>()?))
     }
 
     async fn send(&self, name: ObjectName) -> io::Result<()> {

@@ -205,7 +205,7 @@ async fn both_queues_outlive_a_crash() {
     after.store.attach(Arc::<MemoryTier>::clone(&scene.remote)).await.unwrap().round(&mut None).await.unwrap();
     assert!(matches!(&scene.remote.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string())));
     let usage = after.store.usage().remote.unwrap();
-    assert_eq!((usage.bytes, usage.spare_bytes, usage.unsent_bytes, usage.doomed), (100_000, 100_000, 0, 0));
+    assert_eq!((usage.bytes, usage.spare_bytes, usage.unsent_bytes, usage.undeleted), (100_000, 100_000, 0, 0));
 }
 
 #[tokio::test]

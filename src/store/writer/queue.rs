@@ -175,7 +175,7 @@ impl Queue {
     }
 
     /// Notes that requests of that weight are answered, and calls the listener.
-    pub(crate) fn tell(&self, weight: usize) {
+    pub(crate) fn on_answered(&self, weight: usize) {
         self.weight.fetch_sub(weight, Ordering::Relaxed);
         self.listener.get().iter().for_each(|listener| listener());
     }

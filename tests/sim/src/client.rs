@@ -59,38 +59,38 @@ impl Bucket {
     }
 
     /// To make it, unless it exists.
-    pub fn make(&self) -> Wish {
+    pub fn make(&self) -> ClientRequest {
         self.make_with(BucketConfig::default())
     }
 
     /// The same with these settings.
-    pub fn make_with(&self, config: BucketConfig) -> Wish {
-        Wish::make(self.name, config)
+    pub fn make_with(&self, config: BucketConfig) -> ClientRequest {
+        ClientRequest::make(self.name, config)
     }
 
     /// To remove it, if it is empty.
-    pub fn remove(&self) -> Wish {
-        let mut wish = self.naming(Wish::delete(self.settings));
+    pub fn remove(&self) -> ClientRequest {
+        let mut wish = self.naming(ClientRequest::delete(self.settings));
         wish.write.condition = Condition(vec![Precondition::BucketIsEmpty(self.name.to_owned())]);
         wish
     }
 
     /// To store bytes that differ for every `seed` under the key with that number.
-    pub fn put(&self, key: usize, seed: u64) -> Wish {
+    pub fn put(&self, key: usize, seed: u64) -> ClientRequest {
         self.put_sized(key, seed, 1000)
     }
 
     /// The same with so many bytes.
-    pub fn put_sized(&self, key: usize, seed: u64, size: u64) -> Wish {
-        Wish::put(Some(self.keys[key]), seed, size).placed(self.name, KEYS[key])
+    pub fn put_sized(&self, key: usize, seed: u64, size: u64) -> ClientRequest {
+        ClientRequest::put(Some(self.keys[key]), seed, size).placed(self.name, KEYS[key])
     }
 
     /// To delete the key with that number.
-    pub fn delete(&self, key: usize) -> Wish {
-        self.naming(Wish::delete(self.keys[key]))
+    pub fn delete(&self, key: usize) -> ClientRequest {
+        self.naming(ClientRequest::delete(self.keys[key]))
     }
 
-    fn naming(&self, mut wish: Wish) -> Wish {
+    fn naming(&self, mut wish: ClientRequest) -> ClientRequest {
         wish.write.bucket = Some(self.name.to_owned());
         wish
     }
@@ -98,13 +98,13 @@ impl Bucket {
 
 /// A client's request to a node.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct ClientRequest {
     /// The write.
     pub write: Write,
     pub(crate) bytes: Option<Bytes>,
 }
 
-impl Wish {
+impl ClientRequest {
     /// To store `size` bytes that differ for every `seed`, under `blob` or a new GUID.
     pub fn put(blob: Option<BlobId>, seed: u64, size: u64) -> Self {
         let bytes = Bytes { seed, size };
@@ -225,16 +225,16 @@ impl Client {
     }
 
     /// A write to a blob. `record` is what the node that is asked has of it.
-    pub(crate) fn wish(&mut self, blob: Option<BlobId>, record: &Record, rng: &mut ChaCha8Rng) -> Wish {
+    pub(crate) fn request(&mut self, blob: Option<BlobId>, record: &Record, rng: &mut ChaCha8Rng) -> ClientRequest {
         self.next += 1;
         // Now and then the same bytes come again, under any blob, because payloads are shared.
         let seed = if rng.random_ratio(1, 6) { rng.random_range(0..self.next) } else { self.next };
         let size = size_of(seed);
         let live: Vec<_> = record.versions().iter().filter(|version| version.content.payload().is_some()).collect();
         let mut wish = match (blob, rng.random_range(0..10)) {
-            (Some(blob), 0..3) => Wish::delete(blob),
-            (Some(blob), 3..5) if !live.is_empty() => Wish::restore(blob, live[rng.random_range(0..live.len())].id()),
-            (blob, _) => Wish::put(blob, seed, size),
+            (Some(blob), 0..3) => ClientRequest::delete(blob),
+            (Some(blob), 3..5) if !live.is_empty() => ClientRequest::restore(blob, live[rng.random_range(0..live.len())].id()),
+            (blob, _) => ClientRequest::put(blob, seed, size),
         };
         if let Some(name) = KEYS.into_iter().find(|name| blob == Some(key(name))) {
             // Now and then a client writes the GUID of a key without that key.

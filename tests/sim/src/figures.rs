@@ -15,7 +15,7 @@ use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::wire::Kind;
 
-use crate::client::Wish;
+use crate::client::ClientRequest;
 use crate::faults::Cpu;
 use crate::meter::{Report, Samples, ratio, seconds};
 use crate::network::Latency;
@@ -126,7 +126,7 @@ fn spread(table: &mut Table) {
     for (loss, goals) in [(0, [500, 1500, 4000]), (200, [700, 3000, 6000])] {
         let (mut world, writes) = (many(loss), 5);
         for n in 0..writes {
-            world.write(usize::try_from(n * 97).unwrap_or(0), Wish::put(None, n, 1024));
+            world.write(usize::try_from(n * 97).unwrap_or(0), ClientRequest::put(None, n, 1024));
             world.run_for(secs(12));
         }
         let report = world.report();
@@ -249,7 +249,7 @@ fn difference(table: &mut Table) {
         world.crash(1, Unsynced::KeepAll);
         world.run_for(secs(60));
         for n in 0..count {
-            world.write(0, Wish::put(None, n, 1024));
+            world.write(0, ClientRequest::put(None, n, 1024));
             world.run_for(Duration::from_millis(u64::from(n % 100 == 99) * 50));
         }
         world.run_for(secs(5));
@@ -324,8 +324,8 @@ fn cut(table: &mut Table) {
     world.run_for(secs(120));
     for n in 0..writes {
         let host = usize::try_from(n).unwrap_or(0) % (nodes / 2);
-        world.write(host, Wish::put(None, 2 * n + 1, 1024));
-        world.write(host + nodes / 2, Wish::put(None, 2 * n + 2, 1024));
+        world.write(host, ClientRequest::put(None, 2 * n + 1, 1024));
+        world.write(host + nodes / 2, ClientRequest::put(None, 2 * n + 2, 1024));
         world.run_for(Duration::from_millis(20));
     }
     world.run_for(secs(60));
@@ -390,9 +390,9 @@ fn write_apart(world: &mut World, sides: &[usize]) {
         for n in 0..200 {
             let seed = 10_000 * (side + 1) + n;
             let wish = match n {
-                0..100 => Wish::delete(blob(side * 50 + n)),
-                100..150 => Wish::put(Some(blob(200 + side * 25 + n)), seed, 1000),
-                _ => Wish::put(None, seed, 1000),
+                0..100 => ClientRequest::delete(blob(side * 50 + n)),
+                100..150 => ClientRequest::put(Some(blob(200 + side * 25 + n)), seed, 1000),
+                _ => ClientRequest::put(None, seed, 1000),
             };
             world.write(*host, wish);
             world.run_for(Duration::from_millis(20));
@@ -405,7 +405,7 @@ fn apart(table: &mut Table) {
     world.acquainted(8);
     world.run_for(secs(5));
     for n in 0..500 {
-        world.write(usize::try_from(n % 8).unwrap_or(0), Wish::put(Some(blob(n)), n, 1000));
+        world.write(usize::try_from(n % 8).unwrap_or(0), ClientRequest::put(Some(blob(n)), n, 1000));
         world.run_for(Duration::from_millis(10));
     }
     rest(table, &mut world, "500 blobs on 8 nodes");

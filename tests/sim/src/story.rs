@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::BlobId;
 
-use crate::client::Wish;
+use crate::client::ClientRequest;
 use crate::world::World;
 
 /// A scenario that is worth reading.
@@ -47,10 +47,10 @@ fn two_nodes(world: &mut World) {
     world.run_for(millis(100));
     world.start(second);
     world.run_for(millis(1500));
-    world.write(first, Wish::put(Some(blob(1)), 1, 1000).copies(2, Duration::from_secs(5)));
+    world.write(first, ClientRequest::put(Some(blob(1)), 1, 1000).copies(2, Duration::from_secs(5)));
     world.run_for(millis(1000));
     world.crash(first, crate::world::Unsynced::KeepAll);
-    world.write(second, Wish::delete(blob(1)));
+    world.write(second, ClientRequest::delete(blob(1)));
     world.run_for(millis(1000));
     world.start(first);
     world.run_for(millis(2500));
@@ -62,15 +62,15 @@ fn three_nodes(world: &mut World) {
     let nodes = [world.add(), world.add(), world.add()];
     nodes.into_iter().for_each(|node| world.start(node));
     world.run_for(millis(1500));
-    world.write(nodes[0], Wish::put(Some(blob(1)), 1, 1000));
+    world.write(nodes[0], ClientRequest::put(Some(blob(1)), 1, 1000));
     world.run_for(millis(500));
     let cut = world.split([nodes[2]]);
-    world.write(nodes[0], Wish::put(Some(blob(1)), 2, 2000));
+    world.write(nodes[0], ClientRequest::put(Some(blob(1)), 2, 2000));
     world.run_for(millis(100));
-    world.write(nodes[2], Wish::put(Some(blob(1)), 4, 4000));
+    world.write(nodes[2], ClientRequest::put(Some(blob(1)), 4, 4000));
     world.run_for(millis(2400));
     world.mend(cut);
     world.run_for(millis(3000));
-    world.write(nodes[1], Wish::put(Some(blob(1)), 7, 7000));
+    world.write(nodes[1], ClientRequest::put(Some(blob(1)), 7, 7000));
     world.run_for(millis(1000));
 }

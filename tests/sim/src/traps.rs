@@ -10,7 +10,7 @@ use gossip_cdn_protocol::planted::Bug;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_protocol::{BlobId, Command};
 
-use crate::client::{STRONG, Wish};
+use crate::client::{ClientRequest, STRONG};
 use crate::faults::Plan;
 use crate::plant::Plant;
 use crate::report::{Outcome, run};
@@ -115,13 +115,13 @@ fn placement_moves_bytes_that_a_request_pins(world: &mut World) {
     three_voters(world, Retention::default());
     let origin = newcomer(world);
     world.set_copies(0, 2, 0);
-    world.write(0, Wish::put(Some(loose), 1, 1000));
+    world.write(0, ClientRequest::put(Some(loose), 1, 1000));
     world.run_for(20 * SECOND);
     (0..3).for_each(|host| world.hold(host, Kind::Submit));
     put(world, origin, 0, 1);
     world.keeping(loose).into_iter().for_each(|host| world.drain(host, true));
     world.run_for(30 * SECOND);
-    world.write(0, Wish::delete(loose));
+    world.write(0, ClientRequest::delete(loose));
     world.run_for(2 * SECOND);
     (0..3).for_each(|host| world.release(host, Kind::Submit));
     world.run_for(5 * SECOND);

@@ -53,7 +53,7 @@ use crate::base::Base;
 use crate::broadcasts::Broadcasts;
 use crate::checker::Checker;
 use crate::chronicle::Chronicle;
-use crate::client::{Client, Wish};
+use crate::client::{Client, ClientRequest};
 use crate::faults::{FaultKind, Plan, Tally};
 use crate::meter::Report;
 use crate::network::{Cut, Network, Weather};
@@ -359,7 +359,7 @@ impl World {
 
     /// A client asks a host for a write. After some time [`Self::reply`] has the answer. `None` if the host does not
     /// run.
-    pub fn write(&mut self, host: usize, wish: Wish) -> Option<ClientCall> {
+    pub fn write(&mut self, host: usize, wish: ClientRequest) -> Option<ClientCall> {
         self.ask_for_write(host, wish)
     }
 

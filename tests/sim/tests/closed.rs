@@ -7,7 +7,7 @@ use gossip_cdn_protocol::io::{Reply, Standing, Written};
 use gossip_cdn_protocol::model::admission::{OwnerKey, Scope};
 use gossip_cdn_protocol::{Command, MemberState};
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{Wish, World};
+use gossip_cdn_sim::{ClientRequest, World};
 
 pub(crate) fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -39,7 +39,7 @@ fn live(world: &World, host: usize) -> Vec<usize> {
 }
 
 fn write(world: &mut World, host: usize) -> Written {
-    let call = world.write(host, Wish::put(None, 1, 5000)).expect("the host runs");
+    let call = world.write(host, ClientRequest::put(None, 1, 5000)).expect("the host runs");
     world.run_for(seconds(5));
     let Some(Reply::Write(Ok(written))) = world.reply(call) else { panic!("not written: {:?}", world.failure()) };
     written

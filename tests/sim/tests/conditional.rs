@@ -8,7 +8,7 @@ use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError, Written};
 use gossip_cdn_protocol::model::condition::Rejection;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{Wish, World, key};
+use gossip_cdn_sim::{ClientRequest, World, key};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -18,13 +18,13 @@ fn voters() -> World {
     world.acquainted(3);
     world.run_for(10 * SECOND);
     assert_eq!(world.voters(0), 3);
-    assert!(write(&mut world, 0, Wish::make_bucket()).is_ok());
+    assert!(write(&mut world, 0, ClientRequest::make_bucket()).is_ok());
     world.run_for(SECOND);
     world
 }
 
-fn take(client: u64) -> Wish {
-    Wish::put_key("lock", client, 10).over(None)
+fn take(client: u64) -> ClientRequest {
+    ClientRequest::put_key("lock", client, 10).over(None)
 }
 
 fn reply(world: &mut World, call: Option<ClientCall>) -> Reply {
@@ -37,7 +37,7 @@ fn reply(world: &mut World, call: Option<ClientCall>) -> Reply {
     }
 }
 
-fn write(world: &mut World, host: usize, wish: Wish) -> Result<Written, WriteError> {
+fn write(world: &mut World, host: usize, wish: ClientRequest) -> Result<Written, WriteError> {
     let call = world.write(host, wish);
     result(reply(world, call)).expect("the reply to a write")
 }
@@ -70,9 +70,9 @@ fn the_second_copy_of_a_delete_does_not_end_the_next_lock() {
     write(&mut world, 0, take(1)).unwrap();
     world.run_for(SECOND);
     let cut = world.split([2]);
-    write(&mut world, 0, Wish::delete(key("lock"))).unwrap();
+    write(&mut world, 0, ClientRequest::delete(key("lock"))).unwrap();
     let next = write(&mut world, 0, take(2)).unwrap();
-    let again = write(&mut world, 2, Wish::delete(key("lock"))).unwrap();
+    let again = write(&mut world, 2, ClientRequest::delete(key("lock"))).unwrap();
     assert!(again.version > next.version);
     world.mend(cut);
     assert_held_by(&mut world, 2);
@@ -85,7 +85,7 @@ fn a_later_plain_write_at_the_same_node_does_not_swallow_a_conditional_one() {
     world.deafen(1);
     let call = world.write(1, take(1));
     world.run_for(SECOND / 10);
-    let plain = write(&mut world, 1, Wish::put_key("lock", 2, 10)).unwrap();
+    let plain = write(&mut world, 1, ClientRequest::put_key("lock", 2, 10)).unwrap();
     world.release(1, Kind::History);
     assert!(plain.version > result(reply(&mut world, call)).unwrap().unwrap().version);
     assert_held_by(&mut world, 1);
@@ -98,7 +98,7 @@ fn a_retry_gets_the_answer_of_its_first_attempt_whatever_was_written_since() {
     let first = Written { is_repeat: true, ..write(&mut world, 0, take(1).named("a")).unwrap() };
     assert_eq!(write(&mut world, 1, take(1).named("a")).unwrap(), first);
     write(&mut world, 1, take(2).named("b")).unwrap_err();
-    write(&mut world, 2, Wish::delete(key("lock")).over(take(1).hash()).named("c")).unwrap();
+    write(&mut world, 2, ClientRequest::delete(key("lock")).over(take(1).hash()).named("c")).unwrap();
     assert_eq!(write(&mut world, 2, take(1).named("a")).unwrap(), first);
     write(&mut world, 2, take(2).named("b")).unwrap_err();
     write(&mut world, 2, take(3)).unwrap();
@@ -127,11 +127,14 @@ fn a_minority_changes_nothing_once_it_knows_and_keeps_what_it_has_sent_before() 
     let call = world.write(2, take(1));
     world.run_for(SECOND / 10);
     let cut = world.split([2]);
-    assert_eq!(write(&mut world, 2, Wish::put_key("other", 2, 10).over(None)), Err(WriteError::NoSecondCopy));
+    assert_eq!(write(&mut world, 2, ClientRequest::put_key("other", 2, 10).over(None)), Err(WriteError::NoSecondCopy));
     assert_eq!(result(reply(&mut world, call)), Some(Err(WriteError::Undecided)));
     world.release(0, Kind::Submit);
     world.run_for(20 * SECOND);
-    assert_eq!(write(&mut world, 2, Wish::put_key("other", 2, 10).over(None)), Err(WriteError::Unavailable(Unavailable::NoMajority)));
+    assert_eq!(
+        write(&mut world, 2, ClientRequest::put_key("other", 2, 10).over(None)),
+        Err(WriteError::Unavailable(Unavailable::NoMajority))
+    );
     world.crash(2, Unsynced::Keep(0));
     world.start(2);
     world.mend(cut);
@@ -154,7 +157,7 @@ fn a_client_that_cannot_wait_still_keeps_the_bytes_until_its_slot_is_decided() {
 fn a_newcomer_takes_the_decisions_from_the_history() {
     let mut world = voters();
     let first = write(&mut world, 0, take(1).named("a")).unwrap();
-    write(&mut world, 0, Wish::put_key("lock", 2, 10)).unwrap();
+    write(&mut world, 0, ClientRequest::put_key("lock", 2, 10)).unwrap();
     let newcomer = world.add();
     world.start(newcomer);
     assert_eq!(write(&mut world, newcomer, take(1).named("a")).unwrap(), first);
@@ -165,8 +168,8 @@ fn a_newcomer_takes_the_decisions_from_the_history() {
 fn a_visible_write_is_on_every_disk_and_a_silent_member_costs_a_second() {
     let mut world = voters();
     for number in 0..30 {
-        let (host, put) = (number % 3, Wish::put_key("a", number as u64, 10));
-        let written = write(&mut world, host, if number % 4 == 3 { Wish::delete(key("a")) } else { put }).unwrap();
+        let (host, put) = (number % 3, ClientRequest::put_key("a", number as u64, 10));
+        let written = write(&mut world, host, if number % 4 == 3 { ClientRequest::delete(key("a")) } else { put }).unwrap();
         let call = world.make_visible(host, written.blob);
         assert_eq!(reply(&mut world, call), Reply::Visible(true));
         assert!((0..3).all(|host| world.record(host, written.blob).winner().unwrap().id() == written.version));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::io::{Reply, Written};
 use gossip_cdn_protocol::{BlobId, Content, Version, VersionId};
 use gossip_cdn_sim::world::Again;
-use gossip_cdn_sim::{Wish, World};
+use gossip_cdn_sim::{ClientRequest, World};
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -24,13 +24,13 @@ fn network() -> World {
         world.start(host);
     });
     world.run_for(seconds(10));
-    (1..=3).for_each(|n| _ = write(&mut world, 0, Wish::put(Some(blob(u128::from(n))), n, 1000)));
+    (1..=3).for_each(|n| _ = write(&mut world, 0, ClientRequest::put(Some(blob(u128::from(n))), n, 1000)));
     world.run_for(seconds(5));
     world
 }
 
 /// A write that is acknowledged within a second.
-fn write(world: &mut World, host: usize, wish: Wish) -> Written {
+fn write(world: &mut World, host: usize, wish: ClientRequest) -> Written {
     let call = world.write(host, wish);
     world.run_for(seconds(1));
     let reply = call.and_then(|call| world.reply(call));
@@ -64,9 +64,9 @@ fn a_copied_disk_makes_two_nodes_and_what_both_wrote_apart_is_kept() {
         world.start(copy);
         world.start(0);
         world.run_for(seconds(5));
-        let ours = write(&mut world, 0, Wish::put(Some(blob(4)), 4, 4000));
-        let theirs = write(&mut world, copy, Wish::put(Some(blob(5)), 5, 5000));
-        write(&mut world, copy, Wish::delete(blob(1)));
+        let ours = write(&mut world, 0, ClientRequest::put(Some(blob(4)), 4, 4000));
+        let theirs = write(&mut world, copy, ClientRequest::put(Some(blob(5)), 5, 5000));
+        write(&mut world, copy, ClientRequest::delete(blob(1)));
         world.mend(cut);
         world.run_for(seconds(100));
         assert_at_rest(&world);
@@ -85,9 +85,9 @@ fn a_disk_put_back_within_one_generation_has_everything_again_under_a_new_key() 
     let mut world = network();
     let was = world.id(0);
     world.back_up(0);
-    let replaced = write(&mut world, 0, Wish::put(Some(blob(1)), 7, 7000));
-    write(&mut world, 0, Wish::delete(blob(2)));
-    let forgotten = write(&mut world, 0, Wish::put(Some(blob(4)), 4, 4000));
+    let replaced = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 7, 7000));
+    write(&mut world, 0, ClientRequest::delete(blob(2)));
+    let forgotten = write(&mut world, 0, ClientRequest::put(Some(blob(4)), 4, 4000));
     world.run_for(seconds(5));
     world.put_back(0, Again::Unawares);
     world.run_for(seconds(30));
@@ -96,7 +96,7 @@ fn a_disk_put_back_within_one_generation_has_everything_again_under_a_new_key() 
     assert!(is_deleted(&world, blob(2)));
     for (n, written) in [(1, &replaced), (4, &forgotten)] {
         assert!(versions(&world, blob(n)).iter().all(|versions| *versions == [written.version]));
-        let later = write(&mut world, 0, Wish::put(Some(blob(n)), 80 + u64::try_from(n).expect("small"), 8000));
+        let later = write(&mut world, 0, ClientRequest::put(Some(blob(n)), 80 + u64::try_from(n).expect("small"), 8000));
         world.run_for(seconds(10));
         assert!(versions(&world, blob(n)).iter().all(|versions| *versions == [later.version]), "it had seen what it had forgotten");
     }
@@ -108,9 +108,9 @@ fn what_was_on_no_other_disk_is_lost_with_the_disk_and_nothing_else() {
     let mut world = network();
     let cut = world.split([0]);
     world.back_up(0);
-    write(&mut world, 0, Wish::put(Some(blob(4)), 4, 4000));
-    write(&mut world, 0, Wish::delete(blob(2)));
-    let elsewhere = write(&mut world, 1, Wish::put(Some(blob(3)), 9, 9000));
+    write(&mut world, 0, ClientRequest::put(Some(blob(4)), 4, 4000));
+    write(&mut world, 0, ClientRequest::delete(blob(2)));
+    let elsewhere = write(&mut world, 1, ClientRequest::put(Some(blob(3)), 9, 9000));
     let was = world.id(0);
     world.put_back(0, Again::Unawares);
     world.run_for(seconds(10));
@@ -127,13 +127,13 @@ fn what_was_on_no_other_disk_is_lost_with_the_disk_and_nothing_else() {
 fn a_write_to_a_blob_before_its_forgotten_write_is_heard_of_replaces_it_everywhere() {
     let mut world = network();
     world.back_up(0);
-    let forgotten = write(&mut world, 0, Wish::put(Some(blob(1)), 7, 7000));
-    let other = write(&mut world, 0, Wish::put(Some(blob(2)), 8, 8000));
+    let forgotten = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 7, 7000));
+    let other = write(&mut world, 0, ClientRequest::put(Some(blob(2)), 8, 8000));
     world.run_for(seconds(5));
     let cut = world.split([0]);
     world.put_back(0, Again::Unawares);
     world.run_for(seconds(10));
-    let blind = write(&mut world, 0, Wish::put(Some(blob(1)), 9, 9000));
+    let blind = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 9, 9000));
     assert_eq!(forgotten.version.origin, blind.version.origin);
     world.mend(cut);
     world.run_for(seconds(100));
@@ -153,7 +153,7 @@ fn a_disk_and_its_copy_may_make_the_very_same_tombstone() {
     let cuts = [0, copy].map(|host| world.split([host]));
     let [ours, theirs] = [0, copy].map(|host| {
         world.start(host);
-        write(&mut world, host, Wish::delete(blob(3))).version
+        write(&mut world, host, ClientRequest::delete(blob(3))).version
     });
     assert_eq!(ours, theirs);
     cuts.into_iter().for_each(|cut| world.mend(cut));

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::MAX_VERSIONS;
 use gossip_cdn_protocol::wire::{Kind, Request, SnapshotRequest};
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{Wish, World};
+use gossip_cdn_sim::{ClientRequest, World};
 
 const HONEST: Range<usize> = 0..4;
 const SECOND: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ fn honest_nodes_never_doubt_each_other_keep_their_votes_and_deliver_at_once() {
 #[cfg_attr(feature = "long", test)]
 fn a_guest_with_three_times_as_many_nodes_does_not_keep_a_newcomer_waiting() {
     let mut world = beset(1, 12);
-    (0..300).for_each(|seed| _ = world.write(0, Wish::put(None, seed, 100)));
+    (0..300).for_each(|seed| _ = world.write(0, ClientRequest::put(None, seed, 100)));
     assert_at_rest(&mut world, 30);
     let newcomer = world.add();
     world.start(newcomer);
@@ -124,7 +124,7 @@ fn all_voters_replace_their_keys_at_once_without_a_bootstrap_node_and_go_on_voti
     let mut world = beset(1, 1);
     world.stop_bootstrap();
     for host in HONEST {
-        world.write(host, Wish::put(None, 1, 100));
+        world.write(host, ClientRequest::put(None, 1, 100));
         world.crash(host, Unsynced::KeepAll);
         world.rotate(host);
     }

@@ -7,7 +7,7 @@ use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{Wish, World};
+use gossip_cdn_sim::{ClientRequest, World};
 
 use crate::closed::seconds;
 
@@ -33,7 +33,7 @@ pub(crate) fn network_with(nodes: usize, copies: u8, away: u32) -> World {
 }
 
 fn filled(mut world: World) -> World {
-    (0..BLOBS).for_each(|n| _ = world.write(0, Wish::put(Some(blob(n)), n, 1000)));
+    (0..BLOBS).for_each(|n| _ = world.write(0, ClientRequest::put(Some(blob(n)), n, 1000)));
     world.run_for(seconds(20));
     world
 }
@@ -119,7 +119,7 @@ fn a_full_node_keeps_what_it_has_and_the_next_one_takes_what_is_new() {
     let mut world = filled(network(4, 2));
     let had = kept_at(&world, 3);
     world.run_short(3, true);
-    (BLOBS..2 * BLOBS).for_each(|n| _ = world.write(0, Wish::put(Some(blob(n)), n, 1000)));
+    (BLOBS..2 * BLOBS).for_each(|n| _ = world.write(0, ClientRequest::put(Some(blob(n)), n, 1000)));
     world.run_for(seconds(30));
     assert_eq!((copies(&world), kept_at(&world, 3)), ((2, 2), had));
     assert!((BLOBS..2 * BLOBS).all(|n| world.keeping(blob(n)).len() == 2));
@@ -131,7 +131,7 @@ fn uploads_do_not_wait_for_the_repair_rate_when_a_node_is_full() {
     world.run_short(3, true);
     world.run_for(seconds(20));
     // The first repair round of a payload comes after 400 ms.
-    (0..BLOBS).for_each(|n| _ = world.write(0, Wish::put(Some(blob(n)), n, 1000)));
+    (0..BLOBS).for_each(|n| _ = world.write(0, ClientRequest::put(Some(blob(n)), n, 1000)));
     world.run_for(Duration::from_millis(350));
     assert_eq!(copies(&world), (3, 3));
 }
@@ -175,7 +175,7 @@ fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have(
         (0..2).for_each(|host| world.start(host));
         world.set_copies(0, copies, 60);
         world.run_for(seconds(15));
-        world.write(1, Wish::put(Some(early), 1, 1000));
+        world.write(1, ClientRequest::put(Some(early), 1, 1000));
         world.give(1, 3000);
         world.run_for(seconds(5));
 
@@ -183,7 +183,7 @@ fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have(
         let cut = world.split([1]);
         world.give(1, 9000);
         world.run_for(seconds(2));
-        world.write(1, Wish::put(Some(late), 2, 1000));
+        world.write(1, ClientRequest::put(Some(late), 2, 1000));
         world.give(1, 3000);
         world.run_for(seconds(15));
         world.mend(cut);

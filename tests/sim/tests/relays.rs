@@ -6,7 +6,7 @@ use gossip_cdn_protocol::membership::reachability::CHECK_INTERVAL;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{MemberState, Reachability};
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{Wish, World};
+use gossip_cdn_sim::{ClientRequest, World};
 
 use crate::closed::seconds;
 
@@ -34,7 +34,7 @@ fn reachability(world: &World, host: usize) -> Reachability {
 /// Asserts that an upload at each of these hosts gets three copies, and that an ordered message is decided.
 fn assert_works(world: &mut World, hosts: impl IntoIterator<Item = usize>) {
     for host in hosts {
-        let mut wish = Wish::put(None, world.now() + host as u64, 5000);
+        let mut wish = ClientRequest::put(None, world.now() + host as u64, 5000);
         (wish.write.copies, wish.write.timeout) = (3, seconds(2));
         let (write, say) =
             (world.write(host, wish).expect("the host runs"), world.say(host, Channel::Ordered, Some(seconds(4))).expect("the host runs"));

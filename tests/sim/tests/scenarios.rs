@@ -7,7 +7,7 @@ use gossip_cdn_protocol::history::message::{Body, Channel};
 use gossip_cdn_protocol::io::{Counters, ForgetError, Reply, Said, Say, Standing, WriteError, Written};
 use gossip_cdn_protocol::{BlobId, Command, Content, MemberState, Record};
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{Wish, World};
+use gossip_cdn_sim::{ClientRequest, World};
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -33,7 +33,7 @@ fn reply(world: &mut World, call: Option<ClientCall>) -> Option<Reply> {
 }
 
 /// A write that is acknowledged within a second.
-fn write(world: &mut World, host: usize, wish: Wish) -> Written {
+fn write(world: &mut World, host: usize, wish: ClientRequest) -> Written {
     let call = world.write(host, wish);
     world.run_for(seconds(1));
     let Some(Reply::Write(Ok(written))) = reply(world, call) else { panic!("not written: {:?}", world.failure()) };
@@ -52,7 +52,7 @@ fn is_deleted(record: &Record) -> bool {
 #[test]
 fn a_copy_that_rotted_is_fetched_again_whoever_reads_it_first() {
     let mut world = network(3);
-    write(&mut world, 0, Wish::put(Some(blob(1)), 1, 5000));
+    write(&mut world, 0, ClientRequest::put(Some(blob(1)), 1, 5000));
     world.run_for(seconds(5));
     let payload = world.record(0, blob(1)).winner().and_then(|winner| winner.content.payload().cloned()).unwrap();
     // A scrub finds the damage.
@@ -75,14 +75,14 @@ fn a_copy_that_rotted_is_fetched_again_whoever_reads_it_first() {
 #[test]
 fn two_halves_write_and_delete_apart_and_agree_when_they_meet() {
     let mut world = network(6);
-    (1..=3).for_each(|n| _ = write(&mut world, 0, Wish::put(Some(blob(n)), 1, 1000)));
+    (1..=3).for_each(|n| _ = write(&mut world, 0, ClientRequest::put(Some(blob(n)), 1, 1000)));
     world.run_for(seconds(5));
     let cut = world.split([0, 1, 2]);
-    let left = write(&mut world, 0, Wish::put(Some(blob(1)), 2, 2000));
-    write(&mut world, 1, Wish::delete(blob(2)));
-    write(&mut world, 2, Wish::delete(blob(3)));
-    let right = write(&mut world, 3, Wish::put(Some(blob(1)), 3, 3000));
-    let kept = write(&mut world, 4, Wish::put(Some(blob(2)), 4, 4000));
+    let left = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 2, 2000));
+    write(&mut world, 1, ClientRequest::delete(blob(2)));
+    write(&mut world, 2, ClientRequest::delete(blob(3)));
+    let right = write(&mut world, 3, ClientRequest::put(Some(blob(1)), 3, 3000));
+    let kept = write(&mut world, 4, ClientRequest::put(Some(blob(2)), 4, 4000));
     world.run_for(seconds(90));
     assert!(world.gap().is_some(), "they are apart");
     world.mend(cut);
@@ -102,7 +102,7 @@ fn two_halves_write_and_delete_apart_and_agree_when_they_meet() {
 fn a_crash_between_the_steps_of_a_write_leaves_none_of_it() {
     for kept in 0..3 {
         let mut world = network(3);
-        let call = world.write(0, Wish::put(Some(blob(1)), 1, 1000));
+        let call = world.write(0, ClientRequest::put(Some(blob(1)), 1, 1000));
         assert_eq!(world.unsynced(0), 3, "the file of the payload, its row and, behind both, the record");
         world.crash(0, Unsynced::Keep(kept));
         world.run_for(seconds(1));
@@ -117,8 +117,8 @@ fn a_crash_between_the_steps_of_a_write_leaves_none_of_it() {
 #[test]
 fn a_file_that_a_crash_kept_from_being_unlinked_goes_at_the_next_start() {
     let mut world = network(2);
-    write(&mut world, 0, Wish::put(Some(blob(1)), 1, 1000));
-    world.write(0, Wish::delete(blob(1)));
+    write(&mut world, 0, ClientRequest::put(Some(blob(1)), 1, 1000));
+    world.write(0, ClientRequest::delete(blob(1)));
     while world.unsynced(0) > 0 && world.record(0, blob(1)).winner().is_some_and(|winner| winner.content != Content::Tombstone) {
         world.run_for(Duration::from_micros(100));
     }
@@ -134,7 +134,7 @@ fn a_file_that_a_crash_kept_from_being_unlinked_goes_at_the_next_start() {
 #[test]
 fn a_crash_behind_the_record_leaves_both_though_nobody_was_told() {
     let mut world = network(3);
-    let call = world.write(0, Wish::put(Some(blob(1)), 1, 1000));
+    let call = world.write(0, ClientRequest::put(Some(blob(1)), 1, 1000));
     world.crash(0, Unsynced::Keep(3));
     world.start(0);
     world.run_for(seconds(30));
@@ -146,10 +146,10 @@ fn a_crash_behind_the_record_leaves_both_though_nobody_was_told() {
 #[cfg_attr(feature = "long", test)]
 fn a_node_that_was_away_for_a_day_brings_nothing_deleted_back() {
     let mut world = network(3);
-    (1..=20).for_each(|n| _ = write(&mut world, 0, Wish::put(Some(blob(n)), 1, 1000)));
+    (1..=20).for_each(|n| _ = write(&mut world, 0, ClientRequest::put(Some(blob(n)), 1, 1000)));
     world.run_for(seconds(5));
     world.crash(2, Unsynced::KeepAll);
-    (1..=10).for_each(|n| _ = write(&mut world, 1, Wish::delete(blob(n))));
+    (1..=10).for_each(|n| _ = write(&mut world, 1, ClientRequest::delete(blob(n))));
     world.run_for(seconds(24 * 3600));
     world.start(2);
     world.run_for(seconds(60));
@@ -162,7 +162,7 @@ fn a_node_that_was_away_for_a_day_brings_nothing_deleted_back() {
 fn a_newcomer_gets_everything() {
     let mut world = network(4);
     for n in 0..300 {
-        world.write(usize::try_from(n % 4).expect("four"), Wish::put(Some(blob(u128::from(n))), n, 1000));
+        world.write(usize::try_from(n % 4).expect("four"), ClientRequest::put(Some(blob(u128::from(n))), n, 1000));
     }
     world.run_for(seconds(20));
     let newcomer = world.add();
@@ -175,7 +175,7 @@ fn a_newcomer_gets_everything() {
 #[test]
 fn copies_are_counted_on_the_disks() {
     let mut world = network(4);
-    let written = write(&mut world, 0, Wish::put(Some(blob(1)), 1, 1000).copies(4, seconds(10)));
+    let written = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 1, 1000).copies(4, seconds(10)));
     assert_eq!(written.copies, 4);
     assert!((0..4).all(|host| world.holds_winner(host, blob(1))));
 }
@@ -184,9 +184,9 @@ fn copies_are_counted_on_the_disks() {
 #[test]
 fn a_version_whose_bytes_are_not_here_is_not_restored() {
     let mut world = network(2);
-    let written = write(&mut world, 0, Wish::put(Some(blob(1)), 1, 1 << 30));
+    let written = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 1, 1 << 30));
     assert!(!world.holds_winner(1, blob(1)), "a gibibyte is under way");
-    let call = world.write(1, Wish::restore(blob(1), written.version));
+    let call = world.write(1, ClientRequest::restore(blob(1), written.version));
     assert!(matches!(reply(&mut world, call), Some(Reply::Write(Err(WriteError::NotHere(_))))));
 }
 
@@ -194,11 +194,11 @@ fn a_version_whose_bytes_are_not_here_is_not_restored() {
 #[test]
 fn a_version_that_waits_for_the_disk_is_not_restored() {
     let mut world = network(2);
-    let first = write(&mut world, 0, Wish::put(Some(blob(1)), 1, 1000));
-    world.write(0, Wish::put(Some(blob(2)), 1, 1000));
-    world.write(0, Wish::delete(blob(1)));
+    let first = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 1, 1000));
+    world.write(0, ClientRequest::put(Some(blob(2)), 1, 1000));
+    world.write(0, ClientRequest::delete(blob(1)));
     let queued = world.pending(0, blob(2)).winner().map(gossip_cdn_protocol::Version::id).expect("it was written");
-    let call = world.write(0, Wish::restore(blob(2), queued));
+    let call = world.write(0, ClientRequest::restore(blob(2), queued));
     assert_eq!(reply(&mut world, call), None, "even a refusal does not tell of what the disk does not have");
     world.run_for(seconds(1));
     assert!(matches!(reply(&mut world, call), Some(Reply::Write(Err(WriteError::NotHere(_))))), "{first:?}");
@@ -210,13 +210,13 @@ fn a_version_that_waits_for_the_disk_is_not_restored() {
 #[test]
 fn a_leaving_node_rests_and_answers_who_waits() {
     let mut world = network(2);
-    let waiting = world.write(0, Wish::put(Some(blob(1)), 1, 1000).copies(5, seconds(600)));
+    let waiting = world.write(0, ClientRequest::put(Some(blob(1)), 1, 1000).copies(5, seconds(600)));
     world.run_for(seconds(5));
     assert_eq!(reply(&mut world, waiting), None);
     world.ask(0, Command::Leave);
     let Some(Reply::Write(Ok(written))) = reply(&mut world, waiting) else { panic!("it waits for ever") };
     assert_eq!(written.copies, 2);
-    let late = world.write(0, Wish::put(Some(blob(2)), 2, 1000).copies(5, seconds(600)));
+    let late = world.write(0, ClientRequest::put(Some(blob(2)), 2, 1000).copies(5, seconds(600)));
     world.run_for(seconds(5));
     assert!(matches!(reply(&mut world, late), Some(Reply::Write(Ok(_)))));
     assert_eq!(world.failure(), None);
@@ -228,7 +228,7 @@ fn a_node_that_is_about_to_stop_lets_nobody_wait_for_others_and_goes_on() {
     let say = |wait| Command::Say(Say { channel: Channel::Ordered, media_type: "text/plain".into(), body: Body::Text("x".into()), wait });
     // No node founded a history, so nothing is delivered.
     let saying = world.ask(0, say(Some(seconds(300))));
-    let waiting = world.write(0, Wish::put(Some(blob(1)), 1, 1000).copies(5, seconds(600)));
+    let waiting = world.write(0, ClientRequest::put(Some(blob(1)), 1, 1000).copies(5, seconds(600)));
     world.run_for(seconds(5));
     assert_eq!((reply(&mut world, waiting), reply(&mut world, saying)), (None, None));
     let concluded = world.ask(0, Command::Conclude);
@@ -236,7 +236,7 @@ fn a_node_that_is_about_to_stop_lets_nobody_wait_for_others_and_goes_on() {
     let Some(Reply::Write(Ok(written))) = reply(&mut world, waiting) else { panic!("it waits for ever") };
     assert_eq!(written.copies, 2);
     assert!(matches!(reply(&mut world, saying), Some(Reply::Say(Ok(Said { standing: Standing::Pending, .. })))));
-    let late = world.write(0, Wish::put(Some(blob(2)), 2, 1000).copies(5, seconds(600)));
+    let late = world.write(0, ClientRequest::put(Some(blob(2)), 2, 1000).copies(5, seconds(600)));
     let said = world.ask(0, say(Some(seconds(300))));
     world.run_for(seconds(1));
     assert!(matches!(reply(&mut world, late), Some(Reply::Write(Ok(Written { copies: 1, .. })))), "it does not begin to wait");
@@ -278,13 +278,13 @@ fn who_is_forgotten_stays_so_everywhere_and_is_a_member_again_when_it_comes_back
 /// Writes this many blobs to the hosts in turn, deletes some of them, and waits until all is settled.
 fn fill(world: &mut World, hosts: usize, blobs: u64) {
     for n in 0..blobs {
-        world.write(usize::try_from(n).expect("few") % hosts, Wish::put(Some(blob(u128::from(n))), n, 100));
+        world.write(usize::try_from(n).expect("few") % hosts, ClientRequest::put(Some(blob(u128::from(n))), n, 100));
         if n % 100 == 99 {
             world.run_for(seconds(1));
         }
     }
     for n in (0..blobs).step_by(10) {
-        world.write(usize::try_from(n).expect("few") % hosts, Wish::delete(blob(u128::from(n))));
+        world.write(usize::try_from(n).expect("few") % hosts, ClientRequest::delete(blob(u128::from(n))));
     }
     world.run_for(seconds(30));
     assert_at_rest(world);
@@ -394,9 +394,9 @@ fn a_newcomer_misses_nothing_of_what_its_peers_write_and_delete_meanwhile() {
         taking += 1;
         let host = step % hosts;
         // Old blobs before and after the copied part are deleted and written over, and new ones come.
-        world.write(host, Wish::delete(blob(u128::from(fresh % blobs))));
-        world.write(host, Wish::put(Some(blob(u128::from((fresh * 7 + 3) % blobs))), fresh, 100));
-        world.write(host, Wish::put(Some(blob(u128::from(fresh))), fresh, 100));
+        world.write(host, ClientRequest::delete(blob(u128::from(fresh % blobs))));
+        world.write(host, ClientRequest::put(Some(blob(u128::from((fresh * 7 + 3) % blobs))), fresh, 100));
+        world.write(host, ClientRequest::put(Some(blob(u128::from(fresh))), fresh, 100));
         fresh += 1;
     }
     assert!(taking >= 5, "writes came between the pages, {taking} times");

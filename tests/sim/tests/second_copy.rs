@@ -8,7 +8,7 @@ use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::Reply;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{Wish, World};
+use gossip_cdn_sim::{ClientRequest, World};
 
 use crate::closed::seconds;
 use crate::placement::{blob, network_with};
@@ -33,7 +33,7 @@ fn await_reply(world: &mut World, call: ClientCall) -> (Reply, Duration) {
 }
 
 /// Writes at host 0, and begins to wait for the second copy.
-fn upload(world: &mut World, wish: Wish) -> ClientCall {
+fn upload(world: &mut World, wish: ClientRequest) -> ClientCall {
     let call = world.write(0, wish).expect("the host runs");
     let (Reply::Write(Ok(written)), _) = await_reply(world, call) else { panic!("not written") };
     world.ask(0, Command::Replicate(written.blob, written.version)).expect("the host runs")
@@ -51,7 +51,7 @@ fn another_node_keeps_the_payload_at_the_reply_whether_or_not_the_writer_is_a_ke
     for (nodes, copies) in [(2, 0), (3, 3), (6, 2)] {
         let mut world = network(nodes, copies);
         for n in 0..12 {
-            let call = upload(&mut world, Wish::put(Some(blob(n)), n, 1 << 20));
+            let call = upload(&mut world, ClientRequest::put(Some(blob(n)), n, 1 << 20));
             replicated(&mut world, call, 2);
             assert!(world.keeping(blob(n)).iter().any(|host| *host != 0), "blob {n} with {nodes} nodes");
         }
@@ -70,7 +70,7 @@ fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
     let cases = [("alone", &mut network(1, 3)), ("one copy", &mut network(3, 1)), ("draining", &mut draining), ("full", &mut full)];
     for (case, world) in cases.into_iter().chain([("guest", &mut with_guest)]) {
         world.run_for(seconds(15));
-        let call = upload(world, Wish::put(Some(blob(1)), 1, 1 << 20));
+        let call = upload(world, ClientRequest::put(Some(blob(1)), 1, 1 << 20));
         assert_eq!(world.reply(call), Some(Reply::Replicated(Some(1))), "{case}");
     }
 }
@@ -79,7 +79,7 @@ fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
 fn another_node_takes_the_place_of_a_keeper_that_has_just_died() {
     let mut world = network(3, 2);
     world.crash(1, Unsynced::KeepAll);
-    let calls: Vec<_> = (0..12).map(|n| upload(&mut world, Wish::put(Some(blob(n)), n, 1000))).collect();
+    let calls: Vec<_> = (0..12).map(|n| upload(&mut world, ClientRequest::put(Some(blob(n)), n, 1000))).collect();
     calls.into_iter().for_each(|call| _ = replicated(&mut world, call, 2));
     assert!((0..12).all(|n| world.keeping(blob(n)).contains(&2)));
 }
@@ -88,7 +88,7 @@ fn another_node_takes_the_place_of_a_keeper_that_has_just_died() {
 fn the_wait_for_the_only_peer_ends_when_it_is_declared_dead_and_not_before() {
     let mut world = network(2, 3);
     world.crash(1, Unsynced::KeepAll);
-    let call = upload(&mut world, Wish::put(Some(blob(1)), 1, 1000));
+    let call = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, 1000));
     replicated(&mut world, call, 1);
     assert!(world.members(0).iter().all(|view| view.is_self || !view.member.state.is_live()));
 }
@@ -99,7 +99,7 @@ fn a_node_that_loses_all_its_peers_at_once_goes_on_with_one_copy() {
         let mut world = network(nodes, 3);
         (1..nodes).for_each(|host| world.crash(host, Unsynced::KeepAll));
         world.run_for(seconds(delay));
-        let call = upload(&mut world, Wish::put(Some(blob(1)), 1, 1000));
+        let call = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, 1000));
         replicated(&mut world, call, 1);
     }
 }
@@ -110,7 +110,7 @@ fn the_wait_fails_if_a_live_peer_gets_no_copy_and_a_larger_payload_gets_more_tim
         let mut world = network(2, 0);
         // While the network keeps all copies, a node does not tell the others that it is full.
         world.give(1, 1);
-        let call = upload(&mut world, Wish::put(Some(blob(1)), 1, size));
+        let call = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, size));
         let (reply, time) = await_reply(&mut world, call);
         assert_eq!((reply, time.as_secs()), (Reply::Replicated(None), timeout));
     }
@@ -119,9 +119,9 @@ fn the_wait_fails_if_a_live_peer_gets_no_copy_and_a_larger_payload_gets_more_tim
 #[test]
 fn a_node_that_stops_does_not_report_a_copy_that_it_has_not_seen() {
     let mut world = network(2, 3);
-    let waiting = upload(&mut world, Wish::put(Some(blob(1)), 1, 1 << 30));
+    let waiting = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, 1 << 30));
     world.ask(0, Command::Conclude);
-    let late = upload(&mut world, Wish::put(Some(blob(2)), 2, 1 << 30));
+    let late = upload(&mut world, ClientRequest::put(Some(blob(2)), 2, 1 << 30));
     assert_eq!([waiting, late].map(|call| world.reply(call)), [Some(Reply::Replicated(None)), Some(Reply::Replicated(None))]);
 }
 
@@ -129,7 +129,7 @@ fn a_node_that_stops_does_not_report_a_copy_that_it_has_not_seen() {
 fn overwritten_versions_are_confirmed_by_the_copy_of_their_successor() {
     for (nodes, copies) in [(2, 0), (6, 2)] {
         let mut world = network(nodes, copies);
-        let writes: Vec<_> = (0..8).filter_map(|n| world.write(0, Wish::put(Some(blob(1)), n, 1 << 20))).collect();
+        let writes: Vec<_> = (0..8).filter_map(|n| world.write(0, ClientRequest::put(Some(blob(1)), n, 1 << 20))).collect();
         let replies: Vec<_> = writes.into_iter().map(|call| await_reply(&mut world, call).0).collect();
         for reply in replies {
             let Reply::Write(Ok(written)) = reply else { panic!("not written") };
@@ -143,7 +143,7 @@ fn overwritten_versions_are_confirmed_by_the_copy_of_their_successor() {
 #[test]
 fn blobs_with_the_same_bytes_are_all_confirmed_when_the_bytes_arrive() {
     let mut world = network(2, 0);
-    let [first, second] = [1, 2].map(|n| upload(&mut world, Wish::put(Some(blob(n)), 1, 12 << 20)));
+    let [first, second] = [1, 2].map(|n| upload(&mut world, ClientRequest::put(Some(blob(n)), 1, 12 << 20)));
     replicated(&mut world, first, 2);
     assert!(replicated(&mut world, second, 2) < Duration::from_millis(50), "it does not wait for the next request");
 }

@@ -15,7 +15,7 @@ use gossip_cdn_protocol::{BlobId, Command};
 use gossip_cdn_sim::report::{summary, swarm};
 use gossip_cdn_sim::traps::{BRIEF, TRAPS, newcomer, outlast_the_tail, three_voters};
 use gossip_cdn_sim::world::{Again, Unsynced};
-use gossip_cdn_sim::{Model, STRONG, Settings, Wish, World};
+use gossip_cdn_sim::{ClientRequest, Model, STRONG, Settings, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -26,7 +26,7 @@ fn network(retention: Retention) -> World {
 }
 
 #[track_caller]
-fn write(world: &mut World, host: usize, wish: Wish) {
+fn write(world: &mut World, host: usize, wish: ClientRequest) {
     let result = world.write_and_wait(host, wish);
     assert!(matches!(result, Some(Ok(_))), "{result:?}, {:?}", world.failure());
 }

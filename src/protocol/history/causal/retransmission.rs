@@ -7,16 +7,16 @@ use crate::model::time::Instant;
 impl Causal {
     /// When to call [`Self::on_deadline`]: never while nothing is pending.
     pub fn deadline(&self) -> Option<Instant> {
-        self.retell_at.filter(|_| !self.pending.is_empty())
+        self.retransmit_at.filter(|_| !self.pending.is_empty())
     }
 
     /// Retransmits the pending messages that are due.
     pub fn on_deadline(&mut self, now: Instant, out: &mut Vec<CausalEffect>) {
         if self.deadline().is_some_and(|at| at <= now) {
-            self.retell_at = Some(now + LOOKING);
+            self.retransmit_at = Some(now + LOOKING);
             self.forget_names(now);
             self.take_early(now, out);
-            self.retell(now, out);
+            self.retransmit(now, out);
             // A founder that votes alone is a majority, and no answer from another node starts the delivery.
             self.try_deliver(out);
         }
@@ -25,7 +25,7 @@ impl Causal {
     /// Sends each voter the due messages that it has not acknowledged. If this node is a voter, it also sends the names
     /// of the other due messages, because the receiver may not know that this node has them. A few random nodes get the
     /// names too: they may reach a voter that this node does not reach. What does not fit is sent at the next check.
-    pub(super) fn retell(&mut self, now: Instant, out: &mut Vec<CausalEffect>) {
+    pub(super) fn retransmit(&mut self, now: Instant, out: &mut Vec<CausalEffect>) {
         let epoch = self.epoch().number;
         let voter = self.epoch().voters.contains(&self.me);
         let due = self.due(now);

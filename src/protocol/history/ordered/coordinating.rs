@@ -126,7 +126,7 @@ impl Ordered {
         coordinator.untold = Some((slot, now + if batch.outcomes().is_some() { Duration::ZERO } else { COMMIT_DELAY }));
         if batch.next_epoch(&self.epoch).is_some() {
             // Send the Commit now, so that a voter that loses its vote gets it too.
-            self.tell_commit(out);
+            self.send_commit(out);
         }
         self.transaction.on_signal(Signal::CommitSent, now);
         self.record(slot, batch, out);
@@ -136,7 +136,7 @@ impl Ordered {
     /// Sends the Commit of the last slot, unless an Update has already carried it.
     ///
     /// A Commit is piggybacked on the next Update, or sent alone if no Update follows within `COMMIT_DELAY`.
-    pub(super) fn tell_commit(&mut self, out: &mut Vec<OrderedEffect>) {
+    pub(super) fn send_commit(&mut self, out: &mut Vec<OrderedEffect>) {
         let Some(coordinator) = &mut self.coordinator else { return };
         let Some((slot, _)) = coordinator.untold.take() else { return };
         let ballot = coordinator.ballot;
@@ -250,13 +250,13 @@ impl Ordered {
             *last = message.id.sequence;
             entries.push(Entry::Message(message.clone()));
         }
-        entries.extend(self.wish.clone().map(Entry::Epoch));
+        entries.extend(self.next_epoch.clone().map(Entry::Epoch));
         Batch::of(entries)
     }
 
     /// Gives up this node's ballot. Its messages are proposed or handed over again later.
     pub(super) fn roll_back(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
-        self.tell_commit(out);
+        self.send_commit(out);
         let Some(coordinator) = self.coordinator.take() else { return };
         let ballot = coordinator.ballot;
         self.transaction.on_signal(Signal::RollbackSent, now);

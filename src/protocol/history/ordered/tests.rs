@@ -412,7 +412,7 @@ fn the_epoch_changes_where_its_batch_stands() {
     let coordinator = (0..3).find(|place| net.places[*place].machine.as_ref().is_some_and(Ordered::is_coordinator)).expect("one");
     let now = net.now;
     net.with(coordinator, |machine, out| {
-        machine.wish(Some(machine.epoch.with(id(3))));
+        machine.propose_epoch(Some(machine.epoch.with(id(3))));
         machine.proceed(now, &any_frontier, out);
     });
     (0..5000).for_each(|_| net.step());

@@ -136,7 +136,7 @@ impl Replica {
                 let mut frontier = self.causal.frontier_of_ordered();
                 frontier.newest.extend(before);
                 let message = Message { id, frontier, media_type, body, sent };
-                if self.may_tell_early(id) {
+                if self.may_send_early(id) {
                     self.ordered.on_message(message.clone(), world.now.instant);
                 }
                 let changes = self.keep(message.clone());
@@ -148,8 +148,8 @@ impl Replica {
 
     /// Whether an ordered message may be sent before it is durable. It may not if it has another name on disk, or if it
     /// names a message that the disk may forget or regards as withheld.
-    fn may_tell_early(&self, id: MessageId) -> bool {
-        !self.speech.silent && self.speech.renamed.is_none() && self.names.may_tell(id) && self.causal.has_kept_own()
+    fn may_send_early(&self, id: MessageId) -> bool {
+        !self.speech.silent && self.speech.renamed.is_none() && self.names.may_send(id) && self.causal.has_kept_own()
     }
 
     fn withhold(&mut self, id: MessageId) {

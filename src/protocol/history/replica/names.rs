@@ -78,7 +78,7 @@ impl MessageNames {
     }
 
     /// Whether a message may be sent before it is durable.
-    pub(super) fn may_tell(&self, id: MessageId) -> bool {
+    pub(super) fn may_send(&self, id: MessageId) -> bool {
         self.durable.is_some_and(|durable| id.sequence <= durable + MAX_AHEAD_OF_DISK)
     }
 }
@@ -92,13 +92,13 @@ mod tests {
     fn no_name_that_others_may_know_is_given_again() {
         let mut names = MessageNames::new(node(1), 0);
         let (first, before) = names.next();
-        assert_eq!((first.sequence, before, names.may_tell(first)), (1, None, false), "the first one waits for the disk");
+        assert_eq!((first.sequence, before, names.may_send(first)), (1, None, false), "the first one waits for the disk");
         names.on_durable(first);
         let told: Vec<u64> = (0..2 * MAX_AHEAD_OF_DISK)
             .map(|_| names.next().0)
             .collect::<Vec<_>>()
             .into_iter()
-            .filter(|id| names.may_tell(*id))
+            .filter(|id| names.may_send(*id))
             .map(|id| id.sequence)
             .collect();
         assert_eq!(told, (2..=1 + MAX_AHEAD_OF_DISK).collect::<Vec<_>>());
@@ -108,7 +108,7 @@ mod tests {
             let (next, before) = again.next();
             assert!(told.iter().all(|told| *told < next.sequence));
             assert_eq!(before.map(|before| before.sequence), Some(remembered));
-            assert_eq!((again.may_tell(next), again.next().1), (false, None), "or a second crash would forget it too");
+            assert_eq!((again.may_send(next), again.next().1), (false, None), "or a second crash would forget it too");
         }
     }
 

@@ -123,7 +123,7 @@ impl Replica {
         }
         let next = if retires { Some(epoch.without(self.me)) } else { self.reconfiguration.wanted(&epoch, now) };
         // A voter that resigns while another one is down would leave the rest without a majority.
-        let Some(next) = next.filter(|next| self.sees_majority_of(next, world.network)) else { return self.ordered.wish(None) };
+        let Some(next) = next.filter(|next| self.sees_majority_of(next, world.network)) else { return self.ordered.propose_epoch(None) };
         // The last ballot may be that of a node which has resigned with it.
         if !retires && self.ordered.coordinator().is_some_and(|node| node != self.me && epoch.voters.contains(&node) && stays(node)) {
             return;
@@ -131,7 +131,7 @@ impl Replica {
         // It takes seconds to notice that a voter is down, so those that will remain must have answered.
         let is_sealed = if retires { self.reconfiguration.is_sealed_for(&epoch, &next) } else { self.reconfiguration.is_sealed(&epoch) };
         if is_sealed || is_planted(Bug::UnsealedEpoch) {
-            self.ordered.wish(Some(next));
+            self.ordered.propose_epoch(Some(next));
         } else if self.reconfiguration.asks(&epoch, now) {
             self.persist(vec![], Then::Holdings(None, self.holdings()), out);
             for voter in epoch.others(self.me) {

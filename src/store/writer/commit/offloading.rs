@@ -28,7 +28,7 @@ impl Batch<'_> {
                 self.remote().unseen = page.get(ADOPTED).copied();
                 self.newly_kept.extend(page);
             }
-            // If the copy has ended meanwhile, the object is doomed already. The offloader deletes it after this.
+            // If the copy has ended meanwhile, the object waits for its deletion already. The offloader deletes it after this.
             RemoteChange::Sent(ObjectName { hash, serial }) => {
                 if let Some(size) = self.size_if_named(tables::UNSENT, ObjectName { hash, serial })? {
                     self.rows.remove(tables::UNSENT, &hash.0);
@@ -43,7 +43,7 @@ impl Batch<'_> {
                     self.mark_spare(name.hash, size)?;
                 }
             }
-            RemoteChange::Deleted(name) => self.undoom(name)?,
+            RemoteChange::Deleted(name) => self.cancel_deletion(name)?,
         }
         Ok(())
     }
@@ -74,7 +74,7 @@ impl Batch<'_> {
         self.unmark_spare(hash)
     }
 
-    /// Dooms the object of a payload. An unsent one may exist too, if a crash came before its commit.
+    /// Schedules the deletion of a payload's object. An unsent one may exist too, if a crash came before its commit.
     pub(super) fn withdraw(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let serial = if let Some(serial) = self.take(tables::UNSENT, hash)? {
             self.remote().unsent_bytes -= size;
@@ -86,8 +86,8 @@ impl Batch<'_> {
         } else {
             return Ok(());
         };
-        self.rows.insert(tables::DOOMED, &tables::doomed_bytes(ObjectName { hash, serial }), ());
-        self.remote().doomed += 1;
+        self.rows.insert(tables::UNDELETED, &tables::undeleted_key(ObjectName { hash, serial }), ());
+        self.remote().undeleted += 1;
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl Batch<'_> {
         tracing::error!(%name, "an object in the object store is missing or corrupt; the node will neither use nor delete it");
         self.withdraw(hash, size)?;
         // The error may lie in the tree on the disk. Then an operator can still upload the object again.
-        self.undoom(name)?;
+        self.cancel_deletion(name)?;
         self.newly_kept.push(hash);
         Ok(has_file)
     }
@@ -124,10 +124,10 @@ impl Batch<'_> {
         if self.value(table, name.hash)? == Some(name.serial) { self.value(tables::PAYLOADS, name.hash) } else { Ok(None) }
     }
 
-    fn undoom(&mut self, name: ObjectName) -> Result<(), Error> {
-        if self.rows.has(tables::DOOMED, &tables::doomed_bytes(name))? {
-            self.rows.remove(tables::DOOMED, &tables::doomed_bytes(name));
-            self.remote().doomed -= 1;
+    fn cancel_deletion(&mut self, name: ObjectName) -> Result<(), Error> {
+        if self.rows.has(tables::UNDELETED, &tables::undeleted_key(name))? {
+            self.rows.remove(tables::UNDELETED, &tables::undeleted_key(name));
+            self.remote().undeleted -= 1;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::Survived;
 use super::lies::Liar;
-use crate::client::{Client, STRONG, Wish};
+use crate::client::{Client, ClientRequest, STRONG};
 use crate::disk::{Bytes, Disk, Queued, View};
 use crate::traps::BRIEF;
 
@@ -124,7 +124,7 @@ impl Arena {
                 let blob = self.clients.choose(&mut self.rng);
                 let records = self.hosts[host].core.records();
                 let record = blob.and_then(|blob| records.record(records.key(blob)).ok()).unwrap_or_default();
-                Command::Write(self.clients.wish(blob, &record, &mut self.rng).write)
+                Command::Write(self.clients.request(blob, &record, &mut self.rng).write)
             }
             1 | 2 => {
                 let channel = if self.rng.random() { Channel::Causal } else { Channel::Ordered };
@@ -152,7 +152,7 @@ impl Arena {
             0 => Command::Recover,
             1..20 => Command::Barrier(Barrier::List),
             20..35 => Command::Write(bucket.make().write),
-            35..50 => Command::Write(Wish::make_bucket().write),
+            35..50 => Command::Write(ClientRequest::make_bucket().write),
             50..70 => Command::Write(bucket.delete(0).write),
             _ => Command::Write(bucket.put(0, self.next_call).write),
         }

@@ -16,7 +16,7 @@ use rand::seq::IteratorRandom;
 use super::promises::Promise;
 use super::{Event, SECOND, World, micros};
 use crate::checker::Visible;
-use crate::client::{Bucket, KEYS, STRONG, Wish, value_of};
+use crate::client::{Bucket, ClientRequest, KEYS, STRONG, value_of};
 
 /// The payloads of these clients have numbers above those of other clients.
 const FIRST_PAYLOAD: u64 = 1 << 40;
@@ -143,7 +143,7 @@ impl World {
     }
 
     /// A client sends a request again, to any host.
-    pub(super) fn repeat(&mut self, wish: Wish) {
+    pub(super) fn repeat(&mut self, wish: ClientRequest) {
         self.any_own_host().and_then(|host| self.write(host, wish));
     }
 

@@ -13,7 +13,7 @@ use gossip_cdn_protocol::{BlobId, ContentHash, Input};
 
 use super::buckets::Read;
 use super::{NOTABLE_DRIFT, World, micros};
-use crate::client::Wish;
+use crate::client::ClientRequest;
 use crate::disk::Bytes;
 use crate::faults::{Cpu, FaultKind};
 
@@ -55,7 +55,7 @@ pub(super) enum Event {
     /// A client of a strong bucket sends a request.
     Visit,
     /// It sends a request again.
-    Repeat(Box<Wish>),
+    Repeat(Box<ClientRequest>),
     /// It reads a key that it has just written.
     ReadBack(BlobId),
     /// A host reads its store for a client.

@@ -31,7 +31,7 @@ use uuid::Uuid;
 use super::owners::HOSTILE;
 use super::{CLUSTER, Event, SECOND, World};
 use crate::checker::WILD;
-use crate::client::{STRONG, Wish, size_of};
+use crate::client::{ClientRequest, STRONG, size_of};
 use crate::faults::FaultKind;
 use crate::hostile::Liar;
 
@@ -90,7 +90,7 @@ impl Forger {
         let stamp = stamp.max(Stamp(clock.greatest().0 + 1));
         clock.include(origin, stamp);
         let seed = rng.random_range(0..150);
-        let content = match Wish::put(None, seed, size_of(seed)).write.change {
+        let content = match ClientRequest::put(None, seed, size_of(seed)).write.change {
             Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
             Change::Put(_) | Change::Configure(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => Content::Tombstone,
         };

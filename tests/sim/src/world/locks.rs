@@ -14,7 +14,7 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 use super::{SECOND, World};
-use crate::client::{Wish, key};
+use crate::client::{ClientRequest, key};
 
 const CLIENTS: usize = 3;
 /// Time between two looks of the clients at their answers.
@@ -53,12 +53,12 @@ pub(super) struct Contenders {
 }
 
 impl Contender {
-    fn take(self) -> Wish {
-        Wish::put_key("lock", FIRST_PAYLOAD + self.number, 10).over(None).named(&self.number.to_string())
+    fn take(self) -> ClientRequest {
+        ClientRequest::put_key("lock", FIRST_PAYLOAD + self.number, 10).over(None).named(&self.number.to_string())
     }
 
-    fn release(self) -> Wish {
-        Wish::delete(key("lock")).in_bucket().over(self.take().hash()).named(&self.number.to_string())
+    fn release(self) -> ClientRequest {
+        ClientRequest::delete(key("lock")).in_bucket().over(self.take().hash()).named(&self.number.to_string())
     }
 }
 
@@ -102,7 +102,7 @@ impl World {
             }
             Err(WriteError::Rejected(Rejection::NoBucket)) => {
                 contender.phase = Phase::Idle;
-                self.write(host, Wish::make_bucket());
+                self.write(host, ClientRequest::make_bucket());
             }
             Ok(_) | Err(WriteError::Rejected(Rejection::Unexpected(_) | Rejection::Deleted(_) | Rejection::Unknown)) => {
                 contender.phase = Phase::Idle
@@ -133,7 +133,7 @@ impl World {
         let Some(host) = self.any_honest_host() else { return };
         let is_plain =
             self.has_bucket(host) && self.pending(host, key("lock")).winning_hash() == contender.take().hash() && self.rng.random();
-        self.write(host, if is_plain { Wish::delete(key("lock")).in_bucket() } else { contender.release() });
+        self.write(host, if is_plain { ClientRequest::delete(key("lock")).in_bucket() } else { contender.release() });
     }
 
     fn any_honest_host(&mut self) -> Option<usize> {

@@ -19,7 +19,7 @@ use super::promises::Promise;
 use super::{BOOTSTRAP_HOST, CHECKED_IN_LARGE_WORLD, CONNECT_TIMEOUT, Event, Generation, JOIN_TIMEOUT};
 use super::{SECOND, SMALL_WORLD, WRITTEN_OUT, World, micros};
 use crate::checker::{self, Cause, Writing};
-use crate::client::{Bucket, Wish, value_of};
+use crate::client::{Bucket, ClientRequest, value_of};
 use crate::disk::{Committed, Queued};
 use crate::faults::FaultKind;
 use crate::network::{Half, Parcel};
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    pub(super) fn ask_for_write(&mut self, number: usize, wish: Wish) -> Option<ClientCall> {
+    pub(super) fn ask_for_write(&mut self, number: usize, wish: ClientRequest) -> Option<ClientCall> {
         let core = self.hosts.get(number)?.core.as_ref()?;
         let before = wish.write.blob.map(|blob| core.records().record(core.records().key(blob)));
         let before = before.and_then(Result::ok).unwrap_or_default();

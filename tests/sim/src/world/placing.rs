@@ -20,7 +20,7 @@ use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store, Version};
 use rand::RngExt;
 
 use super::{Event, Host, SECOND, World};
-use crate::client::Wish;
+use crate::client::ClientRequest;
 use crate::transcript;
 
 /// A seed with placement has this fraction of the seconds and of the writes of another.
@@ -113,7 +113,7 @@ impl World {
         }
         (0..count).for_each(|host| self.start_process(host));
         self.set_copies_by_dice(0, 1);
-        (0..EARLY).for_each(|n| _ = self.write(0, Wish::put(None, u64::MAX - n, 1000)));
+        (0..EARLY).for_each(|n| _ = self.write(0, ClientRequest::put(None, u64::MAX - n, 1000)));
         for _ in 0..self.settings.writes / SHORTER {
             let at = self.rng.random_range(SECOND..end);
             self.at(at, Event::Write);

@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom;
 
 use super::swarm::HEALING;
 use super::{Event, Found, SECOND, World};
-use crate::client::{Bucket, STRONG, Wish};
+use crate::client::{Bucket, ClientRequest, STRONG};
 use crate::faults::FaultKind;
 
 /// Writes of loose blobs and of the eventual bucket, and as many messages, in one round.
@@ -185,7 +185,7 @@ impl World {
     }
 
     /// A client writes, and waits for the answer. `None` if the host does not run or does not answer.
-    pub fn write_and_wait(&mut self, host: usize, wish: Wish) -> Option<Result<Written, WriteError>> {
+    pub fn write_and_wait(&mut self, host: usize, wish: ClientRequest) -> Option<Result<Written, WriteError>> {
         let call = self.write(host, wish)?;
         if let Reply::Write(result) = self.wait_for(|world| world.reply(call))? { Some(result) } else { None }
     }

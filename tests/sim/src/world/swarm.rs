@@ -13,7 +13,7 @@ use rand::{Rng, RngExt};
 
 use super::locks::Contenders;
 use super::{Event, SECOND, World, micros};
-use crate::client::{Wish, key};
+use crate::client::{ClientRequest, key};
 use crate::faults::FaultKind;
 use crate::network::Cut;
 
@@ -150,12 +150,12 @@ impl World {
         let has_log = !(self.careless || self.settings.placement && !self.settings.strong && self.founders.is_empty());
         let blob = self.client.choose(&mut self.rng).filter(|blob| has_log || !blob.is_of_key());
         if blob.is_some_and(BlobId::is_of_key) && !self.has_bucket(host) {
-            self.ask_for_write(host, Wish::make_bucket());
+            self.ask_for_write(host, ClientRequest::make_bucket());
             return;
         }
         let record = blob.and_then(|blob| self.hosts[host].core.as_ref().map(|core| core.records().record(core.records().key(blob))));
         let record = record.and_then(Result::ok).unwrap_or_default();
-        let mut wish = self.client.wish(blob, &record, &mut self.rng);
+        let mut wish = self.client.request(blob, &record, &mut self.rng);
         wish.write.condition.0.retain(|_| has_log);
         self.ask_for_write(host, wish);
         if let Some(blob) = blob.filter(|_| self.rng.random_ratio(1, 8)) {

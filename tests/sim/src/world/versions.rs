@@ -25,7 +25,7 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 use super::{Event, SECOND, World};
-use crate::client::{KEYS, STRONG, Wish};
+use crate::client::{ClientRequest, KEYS, STRONG};
 
 /// How many requests the clients send.
 const REQUESTS: u32 = 150;
@@ -51,9 +51,9 @@ struct Clients {
     versions: Vec<Acknowledged>,
 }
 
-fn edit(key: usize, action: Action, clearance: Clearance) -> Wish {
+fn edit(key: usize, action: Action, clearance: Clearance) -> ClientRequest {
     let edit = Edit { bucket: STRONG[0].name.to_owned(), key: KEYS[key].to_owned(), action, clearance };
-    Wish { write: Write { change: Change::Edit(Box::new(edit)), ..STRONG[0].delete(key).write }, bytes: None }
+    ClientRequest { write: Write { change: Change::Edit(Box::new(edit)), ..STRONG[0].delete(key).write }, bytes: None }
 }
 
 impl World {
@@ -71,7 +71,7 @@ impl World {
         self.run_for(Duration::from_secs(5));
         self.write_and_wait(0, STRONG[0].make_with(BucketConfig { versioning: Some(Versioning::Enabled), ..BucketConfig::default() }));
         self.write_and_wait(0, STRONG[0].put(0, 0));
-        let by_guid = self.write_and_wait(0, Wish::delete(STRONG[0].settings));
+        let by_guid = self.write_and_wait(0, ClientRequest::delete(STRONG[0].settings));
         self.checker.require(matches!(by_guid, Some(Err(_))), || "the settings of a bucket with versions were deleted".into());
         let ahead = self.rng.random_range(0..HOSTS);
         let until = WallTime(self.hosts[ahead].now(self.now).wall.0 + DAY);
