@@ -1,15 +1,17 @@
 //! The states of all background jobs, and the jobs that remove abandoned uploads and the payloads of overwritten versions.
 
+mod expiry;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use gossip_cdn_protocol::NodeId;
 use gossip_cdn_schema::status::JobState;
 use gossip_cdn_store::Store;
 use parking_lot::Mutex;
 
-use crate::Service;
-use crate::expiry;
+use crate::{Error, Service};
 
 /// An upload is removed after this time without a new part.
 const ABANDONED: Duration = Duration::from_hours(7 * 24);
@@ -29,6 +31,20 @@ impl JobStates {
     /// All states, by the name of the job.
     pub fn all(&self) -> BTreeMap<String, JobState> {
         self.0.lock().clone()
+    }
+}
+
+/// The rank of a node for work that one node does for all, such as ordering the certificate of a name. Among the nodes that
+/// can do the work, the one with the highest rank does. This is rendezvous hashing, so different work is spread evenly.
+pub fn rank(work: &str, node: NodeId) -> [u8; 32] {
+    *blake3::hash(format!("{node} {work}").as_bytes()).as_bytes()
+}
+
+impl Service {
+    /// Whether this node has the highest [`rank`] for that work among the live nodes of its owner.
+    pub(crate) async fn is_in_charge(&self, work: &str) -> Result<bool, Error> {
+        let own = rank(work, self.store.identity().id);
+        Ok(self.own_nodes(None).await?.iter().filter_map(|other| other.id).all(|other| rank(work, other) < own))
     }
 }
 

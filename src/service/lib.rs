@@ -11,7 +11,7 @@
 //! | [`read`] | finding a version and its bytes |
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
-//! | [`multipart`], [`jobs`], `expiry` | multipart uploads; background jobs; deleting what has expired |
+//! | [`multipart`], [`jobs`] | multipart uploads; background jobs, and which node runs one |
 //! | [`sites`] | the host names of buckets, and their releases and rules |
 //! | [`pools`] | the limited resources that clients share |
 //! | [`network`] | queries about other nodes, replication and capacity |
@@ -25,7 +25,6 @@ pub mod barriers;
 pub mod blobs;
 pub mod buckets;
 mod error;
-mod expiry;
 pub mod health;
 pub mod jobs;
 pub mod media;

@@ -12,11 +12,11 @@ use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
-use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::jobs::rank;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -50,10 +50,9 @@ pub(super) struct Answer {
 /// Asks all other live nodes of the owner. Each answer comes with whether its node ranks before this one for the name.
 pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answer, bool)> {
     let me = service.store.identity().id;
-    let score = |id: NodeId| *blake3::hash(format!("{id} {}", question.name).as_bytes()).as_bytes();
     let ask = async |target: Target| {
         let mut response = service.peers.request(Method::POST, me, &target, PATH).send_json(question).await.ok()?;
-        Some((response.json::<Answer>().limit(MAX_MESSAGE).await.ok()?, score(target.id?) > score(me)))
+        Some((response.json::<Answer>().limit(MAX_MESSAGE).await.ok()?, rank(&question.name, target.id?) > rank(&question.name, me)))
     };
     let others = if service.settings.is_locked { service.own_nodes(None).await.unwrap_or_default() } else { Vec::new() };
     join_all(others.into_iter().map(|target| timeout(TIMEOUT, ask(target)))).await.into_iter().flatten().flatten().collect()

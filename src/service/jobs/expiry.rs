@@ -1,7 +1,7 @@
 //! The background job that deletes what has expired, by the schedule in the store.
 //!
-//! 1. Every node keeps its own schedule, but only the live node with the lowest id among its owner's nodes deletes. The
-//!    others look again later, so one of them takes over.
+//! 1. Every node keeps its own schedule, but only one live node of an owner deletes ([`Service::is_in_charge`]). The others
+//!    look again later, so one of them takes over.
 //! 2. The time comes from a majority of the voters ([`Service::agreed_time`]). Without one, nothing expires.
 //! 3. Every delete is conditional on the version that was examined, and the coordinator enforces locks.
 
@@ -55,11 +55,7 @@ async fn step(service: &Service) -> Result<bool, Error> {
         return Ok(false);
     }
     service.settings.unconfirmed.check()?;
-    let is_in_charge = service.driver.look(|node, _| {
-        let members = node.membership();
-        !members.others().any(|(member, _)| member.id < members.me().id && member.state.is_live() && members.is_own(member.id))
-    });
-    let sweep = Sweep { service, is_in_charge: is_in_charge.await?, now: service.agreed_time().await? };
+    let sweep = Sweep { service, is_in_charge: service.is_in_charge("expiry").await?, now: service.agreed_time().await? };
     let due = service.store.due_tasks(sweep.now, BATCH)?;
     let subjects: BTreeSet<_> = due.iter().filter_map(|task| task.subject.clone()).collect();
     let mut next = Vec::new();
