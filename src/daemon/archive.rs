@@ -13,9 +13,9 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use gossip_cdn_http::describe_message;
 use gossip_cdn_platform::file::publish;
 use gossip_cdn_protocol::history::disk::Founding;
+use gossip_cdn_service::messages::describe;
 use gossip_cdn_store::Store;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -68,7 +68,7 @@ fn write_messages(store: &Store, founding: Founding, file: &mut impl Write) -> i
         let Some((last, _)) = page.last() else { return Ok(count) };
         after = last.index;
         for (place, message) in page {
-            serde_json::to_writer(&mut *file, &describe_message(message, Some(place), me))?;
+            serde_json::to_writer(&mut *file, &describe(message, Some(place), me))?;
             file.write_all(b"\n")?;
             count += 1;
         }

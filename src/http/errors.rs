@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::io::{AdoptError, ForgetError, SayError};
+use gossip_cdn_protocol::io::ForgetError;
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_schema::links::is_payload;
 use gossip_cdn_server::body::{Body, GivenUp};
@@ -95,33 +95,5 @@ pub(crate) fn of_removal(error: ForgetError, id: NodeId) -> Error {
         ),
         ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time. Ask the founder instead."),
         ForgetError::Store(error) => Error::Store(error),
-    }
-}
-
-/// Why a message was not accepted.
-pub(crate) fn of_message(error: SayError) -> Error {
-    match error {
-        SayError::Full(why) => Error::Busy(1, format!("This node cannot accept messages at the moment: {why}.")),
-        SayError::KeyTaken => Error::KeyTaken,
-        SayError::Store(error) => Error::Store(error),
-    }
-}
-
-/// Why another message history was not adopted.
-pub(crate) fn of_adoption(error: AdoptError, id: uuid::Uuid) -> Error {
-    match error {
-        AdoptError::Unknown | AdoptError::Current => Error::NotFound(
-            "unknown-history",
-            format!("No known node uses the message history {id}. See `history.apart` in /status for the available histories."),
-        ),
-        AdoptError::Left => Error::Conflict(
-            "left-history",
-            format!(
-                "This node cannot rejoin the message history {id} after leaving it. Instead, switch the nodes that use it to this \
-                node's history."
-            ),
-        ),
-        AdoptError::KeyTaken => Error::KeyTaken,
-        AdoptError::Store(error) => Error::Store(error),
     }
 }

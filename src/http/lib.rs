@@ -66,7 +66,6 @@ use self::admin::{
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
 use self::buckets::objects;
-pub use self::messages::describe as describe_message;
 pub use self::operations::note_kind;
 pub use self::origins::serve_origin;
 pub use self::site::Site;

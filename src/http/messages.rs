@@ -1,7 +1,4 @@
 //! Routes that send and list messages in the message history, which is the network's replicated log.
-//!
-//! Lists are paginated with a cursor, `<index>.<node id>`, which is a position in this node's delivery order. Nodes may
-//! deliver causal messages in different orders, so a cursor is not valid at other nodes.
 
 pub(crate) mod stream;
 
@@ -10,21 +7,15 @@ use std::time::Duration;
 use actix_web::http::{StatusCode, header};
 use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post, put};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt as _;
-use gossip_cdn_protocol::history::disk::{Order, Place};
-use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY, Message, MessageId};
-use gossip_cdn_protocol::io::{AdoptError, Say, Standing};
-use gossip_cdn_protocol::{NodeId, Store as _};
+use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY};
+use gossip_cdn_protocol::io::Say;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse};
-use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body as Incoming;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_service::media::media_type;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_store::{History, record_cost};
 use serde::Deserialize;
 
 use crate::NO_STORE;
@@ -33,7 +24,7 @@ use crate::auth::may::{MayAdmin, MayCreate, MayRead};
 use crate::blobs::list::page_limit;
 use crate::blobs::upload::{content_length, content_type};
 use crate::body;
-use crate::errors::{self, HttpError, refuse_upload};
+use crate::errors::{HttpError, refuse_upload};
 
 /// How long a client waits for the delivery by default.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,64 +62,6 @@ pub(crate) struct HistoryParams {
     status: Option<String>,
 }
 
-fn channel_name(channel: Channel) -> &'static str {
-    match channel {
-        Channel::Causal => "causal",
-        Channel::Ordered => "ordered",
-    }
-}
-
-fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> AcceptedMessage {
-    AcceptedMessage {
-        id: id.to_string(),
-        origin: id.origin.to_string(),
-        sequence: id.sequence,
-        channel: channel_name(id.channel).to_owned(),
-        status: if delivered { "delivered" } else { "pending" }.to_owned(),
-        slot: order.map(|order| order.slot),
-        number: order.map(|order| order.number),
-    }
-}
-
-/// A message as the API shows it. `place` is set once the node `me` has delivered it.
-pub fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageResponse {
-    let (body, encoding) = match message.body {
-        Body::Text(text) => (text, None),
-        Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64".to_owned())),
-    };
-    MessageResponse {
-        taken: accepted(message.id, place.is_some(), place.and_then(|place| place.order)),
-        media_type: message.media_type,
-        body,
-        encoding,
-        sent: rfc3339(message.sent),
-        delivered: place.map(|place| rfc3339(place.delivered)),
-        cursor: place.map(|place| cursor(place.index, me)),
-    }
-}
-
-/// The cursor after the message with that index.
-fn cursor(index: u64, me: NodeId) -> String {
-    format!("{index}.{me}")
-}
-
-/// The index in a cursor of this node.
-pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
-    let bad = || Error::Invalid("bad-cursor", "The cursor is invalid. Use a cursor returned by /messages.".to_owned());
-    let (index, node) = cursor.split_once('.').ok_or_else(bad)?;
-    let (index, node) = (index.parse().map_err(|_| bad())?, node.parse::<NodeId>().map_err(|_| bad())?);
-    if node == me {
-        return Ok(index);
-    }
-    Err(Error::Invalid(
-        "bad-cursor",
-        format!(
-            "The cursor belongs to node {node}, but this is node {me}. A cursor is only valid on \
-        the node that issued it."
-        ),
-    ))
-}
-
 /// Sends a message.
 #[utoipa::path(tag = "messages", params(Manner), request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
     responses((status = 201, description = "Delivered on this node; an ordered message has its final position and is visible to reads", body = AcceptedMessage),
@@ -160,21 +93,9 @@ pub(crate) async fn say(
     if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
         return Err(Error::Invalid("not-text", format!("The body is not valid UTF-8, which the media type {media_type} requires.")).into());
     }
-    service.blobs.check_accepted().await?;
-    if !service.store.has_room(0) {
-        return Err(Error::DiskFull.into());
-    }
-    service.blobs.quotas.charge(&auth::principal(&request), record_cost(&media_type, None) + body.bytes().len() as u64).await?;
-    let said = service.driver.say(Say { channel, media_type, body, wait }).await.map_err(errors::of_message)?;
-    let (delivered, order) = match said.standing {
-        Standing::Pending => (false, None),
-        Standing::Ordered(order) => (true, Some(order)),
-        Standing::Delivered(place) => (true, place.order),
-    };
+    let (said, delivered) = service.send_message(&auth::principal(&request), Say { channel, media_type, body, wait }).await?;
     let status = if delivered { StatusCode::CREATED } else { StatusCode::ACCEPTED };
-    Ok(HttpResponse::build(status)
-        .insert_header((header::LOCATION, format!("/messages/{}", said.id)))
-        .json(accepted(said.id, delivered, order)))
+    Ok(HttpResponse::build(status).insert_header((header::LOCATION, format!("/messages/{}", said.id))).json(said))
 }
 
 fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
@@ -219,35 +140,13 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
     (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/messages")]
 pub(crate) async fn list(_may: MayRead, params: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let told = service.driver.status().await?;
     let limit = page_limit(params.limit)?;
-    let history = service.driver.history().await?;
-    let (messages, next) = match params.status.as_deref() {
-        None | Some("delivered") => delivered(history.as_ref(), params.after.as_deref(), limit, told.id)?,
-        Some("pending") => pending(&service, params.after.as_deref(), limit, told.id).await?,
+    let page = match params.status.as_deref() {
+        None | Some("delivered") => service.delivered_messages(params.after.as_deref(), limit).await?,
+        Some("pending") => service.pending_messages(params.after.as_deref(), limit).await?,
         Some(_) => return Err(Error::Invalid("bad-query", "`status` must be `pending` or `delivered`.".to_owned()).into()),
     };
-    let page = HistoryPage { messages, next, synchronised: told.history.synchronised };
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(page))
-}
-
-type PageOf = (Vec<MessageResponse>, Option<String>);
-
-fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Error> {
-    let after = after.map_or(Ok(0), |after| index_of(after, me))?;
-    let Some(history) = history else { return Ok((vec![], None)) };
-    let page = history.page(after, limit)?;
-    let last = page.last().map_or(after, |(place, _)| place.index);
-    let next = (last < history.size().messages).then(|| cursor(last, me));
-    Ok((page.into_iter().map(|(place, message)| describe(message, Some(place), me)).collect(), next))
-}
-
-async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Error> {
-    let after = after.map(str::parse::<MessageId>).transpose()?;
-    // Ask the core, not the store: an ordered message of another node waits in memory only.
-    let page = service.driver.undelivered(after, limit).await?;
-    let next = page.last().map(|message| message.id.to_string());
-    Ok((page.into_iter().map(|message| describe(message, None, me)).collect(), next))
 }
 
 /// Shows one message.
@@ -257,17 +156,8 @@ async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeI
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
 #[get("/messages/{id}")]
 pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let id = id.parse::<MessageId>()?;
-    let me = service.store.identity().id;
-    // Look for a pending message first: if it is delivered meanwhile, the history has it.
-    let before = MessageId { sequence: id.sequence.saturating_sub(1), ..id };
-    let undelivered = service.driver.undelivered(Some(before), 1).await?.pop().filter(|message| message.id == id);
-    let history = service.driver.history().await?;
-    let found = history.map(|history| history.find(id)).transpose()?.flatten();
-    let found = found.or(undelivered.map(|message| (message, None)));
-    let (message, place) =
-        found.ok_or_else(|| Error::NotFound("unknown-message", format!("This node does not know any message with the id {id}.")))?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(describe(message, place, me)))
+    let message = service.message(id.parse()?).await?;
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(message))
 }
 
 /// Switches this node to another message history (message log) that it has discovered in the network.
@@ -282,26 +172,13 @@ pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>)
 pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let bad = |_| Error::Invalid("bad-name", "The history id must be a GUID. See `history.apart` in /status.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
-    match service.driver.adopt_history(id).await {
-        Ok(_) | Err(AdoptError::Current) => Ok(HttpResponse::NoContent().finish()),
-        Err(error) => Err(errors::of_adoption(error, id).into()),
-    }
+    service.adopt_history(id).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_cursor_is_of_its_node_alone() {
-        let (me, other) = (NodeId::from_public_key(&[1; 32]), NodeId::from_public_key(&[2; 32]));
-        assert_eq!(index_of(&cursor(7, me), me).ok(), Some(7));
-        let Err(Error::Invalid(kind, detail)) = index_of(&cursor(7, other), me) else { panic!("taken") };
-        assert!(kind == "bad-cursor" && detail.contains(&other.to_string()), "{detail}");
-        for bad in ["", "7", "x.y", "-1.", &format!("x.{me}")] {
-            assert!(index_of(bad, me).is_err(), "{bad}");
-        }
-    }
 
     #[test]
     fn what_is_not_understood_is_refused() {

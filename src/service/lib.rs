@@ -13,8 +13,9 @@
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
 //! | [`multipart`], [`jobs`] | multipart uploads; background jobs, and which node runs one |
 //! | [`sites`] | the host names of buckets, and their releases and rules |
+//! | [`messages`] | sending, listing and following messages |
 //! | [`pools`] | the limited resources that clients share |
-//! | [`network`] | queries about other nodes, replication and capacity |
+//! | [`network`] | queries about other nodes, replication and capacity; recovery from a lost majority |
 //! | [`health`], [`salvage`] | whether the files of the network have their copies; older versions of lost ones |
 //! | [`readiness`], [`shutdown`] | whether a node is fit to serve; what it waits for before it stops |
 //! | [`backup`] | a consistent copy of the running node |
@@ -28,6 +29,7 @@ mod error;
 pub mod health;
 pub mod jobs;
 pub mod media;
+pub mod messages;
 pub mod multipart;
 pub mod network;
 pub mod objects;

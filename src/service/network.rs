@@ -1,6 +1,9 @@
 //! Queries about the network that the APIs need: its owners, live nodes, replication factor and storage capacity.
 
+mod recovery;
+
 use gossip_cdn_protocol::calls::Target;
+use gossip_cdn_protocol::io::MemberView;
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::model::layout::rendezvous::{Candidate, suffice};
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -124,6 +127,11 @@ impl Service {
         }
         Ok(self.driver.count(&payloads).await?.copies.into_iter().filter(|copies| *copies == 0).count())
     }
+}
+
+/// Whether a member is this node, or is alive and has been heard since this node started.
+pub fn is_answering(view: &MemberView) -> bool {
+    view.is_self || view.member.state == MemberState::Alive && view.last_heard.is_some()
 }
 
 fn shown(node: &Node<Store>) -> PlacementResponse {

@@ -13,6 +13,7 @@ use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::health::{CheckedFile, HealthReport, Safety};
+use gossip_cdn_service::network::is_answering;
 use gossip_cdn_service::{Error, Service};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -20,7 +21,6 @@ use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
 use crate::NO_STORE;
-use crate::admin::members::is_answering;
 use crate::auth::may::MayRead;
 use crate::blobs::download::is_set;
 use crate::errors::HttpError;

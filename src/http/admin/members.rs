@@ -5,11 +5,11 @@ use std::time::Duration;
 use actix_web::http::header;
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpResponse, delete, get, post};
+use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{CallError, MemberView};
 use gossip_cdn_protocol::model::admission;
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::{Error, Service};
@@ -98,11 +98,6 @@ pub(crate) async fn forget(
     let forgotten = service.driver.forget(id).await?;
     forgotten.map_err(|error| errors::of_removal(error, id))?;
     Ok(HttpResponse::NoContent().finish())
-}
-
-/// Whether a member is this node, or is alive and has been heard since this node started.
-pub(super) fn is_answering(view: &MemberView) -> bool {
-    view.is_self || view.member.state == MemberState::Alive && view.last_heard.is_some()
 }
 
 /// The zone of a node that takes part in placement.

@@ -21,6 +21,7 @@ use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::exposition::{self, Samples};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
 use gossip_cdn_service::blobs::Counts;
+use gossip_cdn_service::network::is_answering;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{DamageCounts, Usage};
 use prometheus_client::metrics::counter::Counter;
@@ -29,7 +30,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::State;
-use crate::admin::members::{is_answering, zone_of};
+use crate::admin::members::zone_of;
 use crate::admin::{readiness, status};
 use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;

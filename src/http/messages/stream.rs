@@ -2,30 +2,22 @@
 //!
 //! 1. No message is skipped or repeated. An event's id is the message's cursor (its position in this node's delivery
 //!    order). A client that reconnects with `Last-Event-ID` continues after that position.
-//! 2. Messages are read from the store only as fast as the client consumes them, [`PAGE`] at a time. A client that
+//! 2. Messages are read from the store only as fast as the client consumes them, a few at a time. A client that
 //!    consumes nothing for ten seconds is disconnected. It first receives an event with the reason and the cursor from
 //!    which to continue ([`gossip_cdn_server::events`]). If the client does not read that event either, its connection
 //!    times out like that of any stalled client ([`crate::on_connect`]).
 
-use std::collections::VecDeque;
-
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_protocol::NodeId;
 use gossip_cdn_server::events::{Event, Next, Source};
 use gossip_cdn_service::Service;
-use gossip_cdn_store::Store;
+use gossip_cdn_service::messages::Follower;
 use serde::Deserialize;
-use tokio::sync::watch;
 
 use crate::State;
 use crate::auth::Watched;
 use crate::auth::may::MayRead;
 use crate::errors::HttpError;
-use crate::messages::{describe, index_of};
-
-/// Messages read from the store at a time. A stalled reader keeps them in memory, at most a megabyte.
-const PAGE: usize = 16;
 
 /// Where a stream begins.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -51,46 +43,18 @@ pub(crate) async fn follow(
     service: Data<Service>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
-    let me = service.store.identity().id;
-    let seen = request.headers().get("last-event-id").and_then(|value| value.to_str().ok()).map(ToOwned::to_owned);
-    let after = match seen.or_else(|| start.after.clone()) {
-        Some(start) if start == "0" => 0,
-        Some(start) => index_of(&start, me)?,
-        None => service.driver.history().await?.map_or(0, |history| history.size().messages),
-    };
-    let history = Following { store: service.store.clone(), delivered: service.driver.delivered(), me, after, page: VecDeque::new() };
-    Ok(state.streams.open(Watched::new(history, &request, &service)?))
+    let seen = request.headers().get("last-event-id").and_then(|value| value.to_str().ok());
+    let follower = service.follow_messages(seen.or(start.after.as_deref())).await?;
+    Ok(state.streams.open(Watched::new(MessageEvents(follower), &request, &service)?))
 }
 
-/// The history after a cursor.
-struct Following {
-    /// Read without waiting for the disk, because a message counts as delivered only once it is durable.
-    store: Store,
-    delivered: watch::Receiver<u64>,
-    me: NodeId,
-    after: u64,
-    page: VecDeque<Event>,
-}
+/// An event for each message.
+struct MessageEvents(Follower);
 
-impl Source for Following {
+impl Source for MessageEvents {
     async fn next(&mut self) -> Next {
-        loop {
-            if let Some(event) = self.page.pop_front() {
-                return Next::Event(event);
-            }
-            self.delivered.mark_unchanged();
-            let read = self.store.history().and_then(|history| history.map_or(Ok(vec![]), |history| history.page(self.after, PAGE)));
-            let Ok(read) = read else { return Next::Over };
-            if read.is_empty() && self.delivered.changed().await.is_err() {
-                // The node is stopping.
-                return Next::Over;
-            }
-            for (place, message) in read {
-                self.after = place.index;
-                let message = describe(message, Some(place), self.me);
-                let data = serde_json::to_string(&message).unwrap_or_default();
-                self.page.push_back(Event { id: message.cursor, name: "message", data });
-            }
-        }
+        let Some(message) = self.0.next_message().await else { return Next::Over };
+        let data = serde_json::to_string(&message).unwrap_or_default();
+        Next::Event(Event { id: message.cursor, name: "message", data })
     }
 }
