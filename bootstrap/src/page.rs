@@ -77,6 +77,7 @@ fn row(node: &NodeView) -> String {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_schema::map::{MemberView, Report};
+    use gossip_cdn_schema::members::MemberStatus;
 
     use super::*;
 
@@ -85,7 +86,7 @@ mod tests {
             id: format!("n{number}"),
             address: address.to_owned(),
             relays: vec![],
-            state: "alive",
+            state: MemberStatus::Alive,
             incarnation: 1,
             last_seen: Some("now".to_owned()),
         };
