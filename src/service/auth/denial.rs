@@ -101,7 +101,7 @@ impl Denial {
             Self::RetentionTooLong(days) => {
                 let sentence = format!(
                     "This bucket allows a retention of at most {days} days. Choose an earlier date, or raise the limit with \
-                     `gossip-cdn bucket set BUCKET --max-retention DAYS`."
+                     `gossip-cdn bucket set BUCKET --max-retention 365d`."
                 );
                 forbidden("retention-too-long", &sentence)
             }
