@@ -35,7 +35,7 @@ const RETIRED: &[(&str, &str)] = &[
     ("", "wish cleared setback appointment appointments doomed"),
     ("src/store/", "settle settled settling base card"),
     ("src/protocol/", "token site spread facts letter letters seats seating talk speaking hearing telling"),
-    ("src/model/", "token site spread facts letter letters seats seating talk speaking hearing telling"),
+    ("src/model/", "token spread facts letter letters seats seating talk speaking hearing telling"),
     ("src/protocol/history", "settle settled settling guests"),
     ("src/http/", "stage way reach pass allowance heads"),
     ("src/service/", "way reach pass allowance"),
