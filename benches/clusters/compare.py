@@ -14,8 +14,9 @@ from collections import defaultdict
 from contextlib import contextmanager
 from statistics import median
 
-from client import BUCKET, now
+from client import BUCKET
 from cluster import argument_parser, program, wait_until
+from harness import now
 from load import GIB, KIB, MIB, PART, Load, tcp_seconds
 from network import Network
 from products import Baseline, Garage, GarageForReads, Minio, Nodes
@@ -116,7 +117,7 @@ def first_reads(turn):
         cluster.await_copies(len(load))
         yield "50 ms: first reads of 100KiB, a second", len(load) / reader.run(Load.get, load)
         if turn.is_ours:
-            misses = lambda: cluster.nodes[4].metric("gossip_cdn_downloads_missed_total")
+            misses = lambda: cluster.nodes[4].metric("downloads_missed_total")
             before = misses()
             reader.run(Load.get, load)
             yield "50 ms: misses of the second pass", misses() - before

@@ -9,8 +9,8 @@ import threading
 import uuid
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 
-from client import BUCKET, Client, now
-from cluster import expect
+from client import BUCKET, Client
+from harness import expect, now
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 CLIENTS = 32

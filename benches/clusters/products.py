@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from client import BUCKET, KEY, SECRET, Client
-from cluster import Cluster, Node, wait_until
+from cluster import Cluster, Member, wait_until
 
 # Garage demands this form. The key opens only data that is removed after the turn.
 PEER_KEY = "GK" + "1" * 24, "2" * 64
@@ -127,7 +127,7 @@ class Nodes(Product):
         super().__exit__(*error)
 
     def add_node(self, host):
-        node = Node(len(self.nodes), host, self.binary(), self.cluster.folder)
+        node = Member(len(self.nodes), host, self.binary(), self.cluster.folder)
         self.nodes.append(node)
         node.start("--join", f"http://{self.authorities[0]}")
         return node

@@ -14,7 +14,8 @@ from pathlib import Path
 from statistics import median
 
 from client import BUCKET
-from cluster import Node, argument_parser, expect, wait_until
+from cluster import Member, argument_parser, wait_until
+from harness import expect
 from million import fill, health, timed, upload
 from network import Network
 
@@ -51,7 +52,7 @@ def main():
     parser.add_argument("--folder", type=Path, help="keep the node here, or go on with the one that is here")
     options = parser.parse_args()
     folder = options.folder or Path(tempfile.mkdtemp(prefix="scale-", dir=Path(options.binary).parent))
-    node = Node(0, Network().add_hosts(1)[0], options.binary, folder.absolute())
+    node = Member(0, Network().add_hosts(1)[0], options.binary, folder.absolute())
     try:
         for count in options.sizes:
             fill(node, count - TIMED_UPLOADS)

@@ -10,9 +10,9 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 
-from client import now
-from cluster import Cluster, Failure, argument_parser, wait_until
+from cluster import Cluster, argument_parser, wait_until
 from faults import KINDS, Faults
+from harness import Failure, now
 from history import DEFINITE, operations
 from linearizability import first_violation
 from network import Network

@@ -2,53 +2,19 @@
 
 import hashlib
 import hmac
-import http.client
-import re
 import time
-from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from history import NO_ANSWER, NOT_SENT
+from harness import Connection
 
 KEY, SECRET = "root", "the secret of the test network"
 BUCKET = "checked"
-_START = time.monotonic()
 
 
-def now():
-    """Seconds since the start of the run."""
-    return time.monotonic() - _START
-
-
-class Answer(NamedTuple):
-    status: int | str
-    headers: dict = {}
-    body: bytes = b""
-
-    def elements(self, name):
-        """The contents of all XML elements with this name."""
-        return re.findall(f"<{name}>(.*?)</{name}>", self.body.decode(errors="replace"), re.DOTALL)
-
-
-class Client:
+class Client(Connection):
     def __init__(self, authority, timeout, key=(KEY, SECRET)):
-        self.authority, self._key = authority, key
-        self._connection = http.client.HTTPConnection(authority, timeout=timeout)
-
-    def send(self, method, target, body=None, headers=(), streams=False):
-        """With `streams`, the body of the answer is a file, from which the caller reads."""
-        try:
-            if not self._connection.sock:
-                self._connection.connect()
-        except OSError:
-            return Answer(NOT_SENT)
-        try:
-            self._connection.request(method, target, body, dict(headers))
-            response = self._connection.getresponse()
-            return Answer(response.status, response.headers, response if streams else response.read())
-        except (OSError, http.client.HTTPException):
-            self._connection.close()
-            return Answer(NO_ANSWER)
+        super().__init__(authority, timeout)
+        self._key = key
 
     def s3(self, method, key="", body=None, headers=(), query=(), streams=False):
         """Sends a request for a key of the bucket, with a signature of version 4."""

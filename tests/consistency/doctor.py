@@ -15,8 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from client import BUCKET, now
-from cluster import Cluster, Failure, argument_parser, expect, wait_until
+from client import BUCKET
+from cluster import Cluster, argument_parser, wait_until
+from harness import Failure, expect, now
 from network import CUT, Network
 
 MIB = 1 << 20

@@ -12,8 +12,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from client import now
-from cluster import Cluster, Failure, argument_parser
+from cluster import Cluster, argument_parser
+from harness import Failure, now
 from history import CHANGED_NOTHING
 from network import Network
 

@@ -12,8 +12,8 @@ import time
 import uuid
 from statistics import median
 
-from client import now
 from cluster import Cluster, argument_parser, wait_until
+from harness import now
 from network import CUT, Network
 
 

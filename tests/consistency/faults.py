@@ -4,7 +4,6 @@ A fault also collects evidence that it had an effect, and counts in `acted` only
 """
 
 import itertools
-import json
 import signal
 import time
 from collections import Counter
@@ -12,7 +11,7 @@ from contextlib import contextmanager
 from email.utils import parsedate_to_datetime
 
 from cluster import wait_until
-from history import NO_ANSWER, NOT_SENT
+from harness import NOT_SENT, NO_ANSWER
 from network import CUT
 
 KINDS = "kill", "stop", "pause", "partition", "link", "clock", "disk"
@@ -26,7 +25,7 @@ def _probe(node):
 
 def _clock_offset(node):
     """Seconds by which the node's clock is ahead. The `Date` header is cached, so a jump shows late."""
-    return parsedate_to_datetime(node.ask("GET", "/healthz").headers["date"]).timestamp() - time.time()
+    return parsedate_to_datetime(node.request("GET", "/healthz").headers["date"]).timestamp() - time.time()
 
 
 class Faults:
@@ -85,7 +84,7 @@ class Faults:
         operator = self.chance.choice(others)
 
         def state():
-            members = json.loads(operator.ask("GET", "/members").body)["members"]
+            members = operator.ask("GET", "/members")["members"]
             return next(member["state"] for member in members if member["id"] == old_id)
 
         wait_until("the destroyed node counts as dead", lambda: state() == "dead")

@@ -17,8 +17,9 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from client import BUCKET, now
-from cluster import Cluster, Failure, argument_parser, wait_until
+from client import BUCKET
+from cluster import Cluster, argument_parser, wait_until
+from harness import Failure, now
 from history import CHANGED_NOTHING
 from network import Network
 
@@ -134,13 +135,9 @@ def describe(node):
     return ", ".join(f"{name} {size / MIB:.0f} MiB" for name, size in sizes.items())
 
 
-def metric(node, name):
-    return int(node.ask("GET", "/metrics").body.decode().split(f"\ngossip_cdn_{name} ")[1].split()[0])
-
-
 def play(nodes, seconds, rate):
     small, owners = nodes[-1], [Owner(nodes, f"client{number}/") for number in range(CLIENTS)]
-    space = metric(small, "space_bytes")
+    space = int(small.metric("space_bytes"))
     nodes[0].ask("PATCH", f"/-/buckets/{BUCKET}?public=true")
     with ThreadPoolExecutor(CLIENTS + 1) as pool:
         list(pool.map(Owner.fill, owners))
@@ -157,8 +154,8 @@ def play(nodes, seconds, rate):
             raise Failure(f"the small node answers {status} to half of its space: {describe(small)}")
         time.sleep(1)
     print(f"{now():7.1f} it accepted {len(half) / MIB:.0f} MiB {now() - deleted:.0f} s after the last delete: {describe(small)}")
-    if counts["WRONG"] or now() > deleted + ROOM_SECONDS or metric(small, "store_faults_total"):
-        raise Failure(f"{counts['WRONG']} wrong answers, {metric(small, 'store_faults_total')} errors of the small disk")
+    if counts["WRONG"] or now() > deleted + ROOM_SECONDS or small.metric("store_faults_total"):
+        raise Failure(f"{counts['WRONG']} wrong answers, {small.metric('store_faults_total'):.0f} errors of the small disk")
 
 
 def main():

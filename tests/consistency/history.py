@@ -2,12 +2,11 @@
 
 from typing import NamedTuple
 
+from harness import NOT_SENT, NO_ANSWER
 from linearizability import OPEN, Condition, Operation
 
 # The keys of each folder. A list shows all of them at one instant.
 KEYS = "a", "b", "c"
-# In place of an HTTP status: there was no connection, or no complete answer came.
-NOT_SENT, NO_ANSWER = "not sent", "no answer"
 # The statuses of each kind of request that say what happened. The first one is the success.
 DEFINITE = {
     "get": (200, 404),

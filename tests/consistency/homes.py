@@ -4,16 +4,14 @@ Every home uses the same private addresses, as homes do. Its router drops what i
 """
 
 import ctypes
-import json
-import os
-import select
 import subprocess
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
 from client import Client
-from cluster import DEADLINE, Failure, wait_until
+from cluster import wait_until
+from harness import Node
 from network import Host, ip
 
 PORT = 7701
@@ -117,62 +115,43 @@ class LocalClient(Client):
             return super().send(*arguments, **named)
 
 
-class Machine:
+class Machine(Node):
     """A host with a home folder, in which a user runs the program. Its node has the default port and data folder."""
 
+    timeout = 30
+
     def __init__(self, host, binary, parent):
-        self.host, self.binary, self.process = host, binary, None
         self.folder = Path(tempfile.mkdtemp(prefix=f"{host.name}-", dir=parent))
-        self.url = f"http://{host.address}:{PORT}"
-        self._where = {"cwd": self.folder, "env": {"PATH": os.environ["PATH"], "HOME": self.folder}, "text": True}
+        data = self.folder / f"gossip-cdn-data/node-{PORT}"
+        super().__init__(binary, data, listen=f"127.0.0.1:{PORT}", host=host, log=self.folder / "log")
+        self.environment["HOME"] = self.folder
+
+    def __str__(self):
+        return f"the node at {self.host.name}"
+
+    @property
+    def url(self):
+        """The URL for other hosts. The user connects on loopback."""
+        return f"http://{self.host.address}:{PORT}"
 
     def start(self, line):
-        """Starts a node with a command line such as `invite` prints, and returns when the node listens."""
+        """Starts the node with a command line such as `invite` prints."""
         echo, _, line = line.rpartition("|")
-        with open(self.folder / "log", "a") as log:
-            command = self.host.command(self.binary, *line.split()[1:])
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, **self._where)
-        with self.process.stdin as piped:
-            piped.write(echo.removeprefix("echo "))
-        with self.process.stdout as output:
-            if not (select.select([output], [], [], DEADLINE)[0] and output.readline()):
-                raise Failure(f"the node at {self.host.name} did not start: {self.log()}")
+        self.launch(line.split()[1:], input=echo.removeprefix("echo "), cwd=self.folder)
         return self
 
-    def kill(self):
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+    def request(self, *arguments, **named):
+        with entered(self.host):
+            return super().request(*arguments, **named)
 
-    def log(self):
-        return (self.folder / "log").read_text()
-
-    def run(self, *words):
-        return subprocess.run(self.host.command(self.binary, *words), capture_output=True, **self._where)
-
-    def output(self, *words):
-        ended = self.run(*words)
-        if ended.returncode:
-            raise Failure(f"{words} at {self.host.name} exited with {ended.returncode}: {ended.stdout}{ended.stderr}")
-        return ended.stdout
-
-    def ask(self, method, path, body=None):
-        """Calls the native API as the operator."""
-        headers = {"accept": "application/json"} | ({"content-type": "application/json"} if body else {})
-        for file in self.folder.glob("*/*/admin-key"):
-            headers["authorization"] = f"Bearer {file.read_text().strip()}"
-        return LocalClient(self.host, None).send(method, path, body and json.dumps(body), headers)
-
-    def json(self, path):
-        return json.loads(self.ask("GET", path).body)
+    def command(self, *words):
+        """The user names neither the node nor a key."""
+        line = self.host.command(self.binary, *words)
+        return subprocess.run(line, capture_output=True, text=True, cwd=self.folder, env=self.environment)
 
     def relays(self):
-        return next(member for member in self.json("/members")["members"] if member["self"]).get("relays", [])
-
-    def metric(self, name):
-        lines = self.ask("GET", "/metrics").body.decode().splitlines()
-        return next(float(line.split()[1]) for line in lines if line.startswith(f"gossip_cdn_{name} "))
+        return next(member for member in self.ask("GET", "/members")["members"] if member["self"]).get("relays", [])
 
     def wait_until_ready(self):
-        wait_until(f"{self.host.name} is ready", lambda: self.ask("GET", "/readyz?strong").status == 200)
+        wait_until(f"{self.host.name} is ready", lambda: self.request("GET", "/readyz?strong", check=False).status == 200)
         return self

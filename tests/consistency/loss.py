@@ -17,8 +17,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlencode
 
-from client import BUCKET, Client, now
-from cluster import Cluster, argument_parser, expect, wait_until
+from client import BUCKET, Client
+from cluster import Cluster, argument_parser, wait_until
+from harness import expect, now
 from network import Network
 
 DEPLOY = Path(__file__).parents[2] / "deploy"

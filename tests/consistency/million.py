@@ -7,7 +7,6 @@ One node is filled by ordinary uploads, each with bytes of its own, and its fold
 That needs about 5 GB. With --folder the filled folder is kept, so that the next run begins at once.
 """
 
-import json
 import os
 import random
 import shutil
@@ -19,8 +18,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from client import BUCKET, now
-from cluster import Cluster, Node, argument_parser, expect, wait_until
+from client import BUCKET
+from cluster import Cluster, Member, argument_parser, wait_until
+from harness import expect, now
 from network import Network
 
 # Seconds that an answer may take, and seconds from `forget` until the operator must know.
@@ -70,7 +70,7 @@ def timed(action):
 
 
 def health(node):
-    return json.loads(node.ask("GET", "/-/health").body)
+    return node.ask("GET", "/-/health")
 
 
 def form_network(filled, nodes):
@@ -91,7 +91,7 @@ def watch(node, is_over):
     """Asks like the page and like Prometheus. Returns the longest time that an answer took."""
     times = []
     while not (times and is_over()):
-        times += [timed(lambda: node.ask("GET", path))[1] for path in ("/-/health", "/metrics")]
+        times += [timed(lambda: node.request("GET", path))[1] for path in ("/-/health", "/metrics")]
     return max(times)
 
 
@@ -143,7 +143,7 @@ def main():
     with ExitStack() as stack:
         # The cluster only cleans up, because its nodes do not begin empty.
         stack.push(cluster)
-        filled = Node(0, hosts[0], options.binary, kept)
+        filled = Member(0, hosts[0], options.binary, kept)
         fill(filled, options.count)
         if options.fill_only:
             return

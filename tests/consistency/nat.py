@@ -4,7 +4,6 @@ Without names it runs every scenario but `speed`. Times are printed, and checked
 on the load of the machine.
 """
 
-import json
 import os
 import random
 import shutil
@@ -14,8 +13,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from client import BUCKET, now
-from cluster import argument_parser, expect, wait_until
+from client import BUCKET
+from cluster import argument_parser, wait_until
+from harness import expect, now
 from homes import PORT, Home, LocalClient, Machine, block, entered, limit_rate, unblock, unplug
 from network import Network
 
@@ -65,9 +65,9 @@ class Scenario:
     def prepare(self, founder, others):
         for machine in founder, *others:
             machine.wait_until_ready()
-        wait_until("the bucket is created", lambda: founder.run("bucket", "make", BUCKET).returncode == 0)
+        wait_until("the bucket is created", lambda: founder.command("bucket", "make", BUCKET).returncode == 0)
         issued = founder.ask("POST", "/-/keys", {"may": ["read", "write"]})
-        self.key = tuple(json.loads(issued.body)[field] for field in ("id", "secret"))
+        self.key = issued["id"], issued["secret"]
         wait_until("all nodes know the key", lambda: all(self.s3(machine, "HEAD").status == 200 for machine in others))
 
     def s3(self, machine, *request, timeout=30, **named):
@@ -83,7 +83,7 @@ class Scenario:
                 next(created) == 200
                 and next(created) == 412
                 and all(self.s3(reader, "GET", key, timeout=timeout).body == body for reader in machines)
-                and writer.ask("PUT", f"/{key}?copies={min(3, len(machines))}&timeout={timeout}", key).status == 201
+                and writer.request("PUT", f"/{key}?copies={min(3, len(machines))}&timeout={timeout}", key, check=False).status == 201
             )
 
         with ThreadPoolExecutor(len(machines)) as threads:
@@ -100,9 +100,9 @@ def five_nodes(scenario):
     scenario.form(servers[0], servers[1:] + homes)
     expect(scenario.works(servers + homes), "the network does not work although all its nodes are ready")
     wait_until("every home has two relays", lambda: all(len(home.relays()) == 2 for home in homes))
-    ids = {server.json("/status")["id"] for server in servers}
+    ids = {server.status()["id"] for server in servers}
     has_settled = lambda voters: len(voters) == 3 and ids < set(voters)
-    wait_until("both servers and one home vote", lambda: has_settled(servers[0].json("/status")["epoch"]["voters"]))
+    wait_until("both servers and one home vote", lambda: has_settled(servers[0].status()["epoch"]["voters"]))
     return servers, homes
 
 
@@ -163,15 +163,15 @@ def office(scenario):
     expect(all(desk.relays() for desk in desks) and server.metric("relayed_bytes_total") < MIB, "it was relayed")
     expect("strong writes and new copies depend on it" in desks[0].output("doctor"), "`doctor` does not warn")
     server.kill()
-    wait_until("`doctor` names the lost relay", lambda: "its relays do not answer" in desks[0].run("doctor").stdout)
+    wait_until("`doctor` names the lost relay", lambda: "its relays do not answer" in desks[0].command("doctor").stdout)
 
 
 def hidden_founder(scenario):
     """The founder is at home. The only reachable node is a guest's, and the founder's next node is in another home."""
     founder, guest, second = scenario.hidden().start(FOUND), scenario.server(), scenario.hidden()
     guest.start(founder.output("invite", "--owner", "ada"))
-    wait_until("the guest logs why it cannot join", lambda: "gossip-cdn member introduce" in guest.log())
-    diagnosis = guest.run("doctor")
+    wait_until("the guest logs why it cannot join", lambda: "gossip-cdn member introduce" in guest.log.read_text())
+    diagnosis = guest.command("doctor")
     expect(diagnosis.returncode == 1 and "gossip-cdn member introduce" in diagnosis.stdout, diagnosis.stdout)
     founder.output("introduce", guest.url)
     wait_until("the founder has a relay", founder.relays)
@@ -204,16 +204,16 @@ def open_network(scenario):
     hidden, start = scenario.on(*home.hosts), f"gossip-cdn node --no-bootstrap --listen 0.0.0.0:{PORT} --advertise"
     server.start(f"{start} {server.url} --found")
     hidden.start(f"{start} {hidden.url}").output("introduce", server.url)
-    wait_until("the node finds itself unreachable", lambda: hidden.json("/status")["reachability"] == "unreachable")
-    answers = [hidden.ask("GET", "/readyz"), hidden.ask("PUT", "/file", "bytes")]
+    wait_until("the node finds itself unreachable", lambda: hidden.status()["reachability"] == "unreachable")
+    answers = [hidden.request("GET", "/readyz", check=False), hidden.request("PUT", "/file", "bytes", check=False)]
     expect(all(answer.status == 503 and b"unreachable" in answer.body for answer in answers), answers)
-    expect(len(server.json("/status")["epoch"]["voters"]) == 1, "the unreachable node has a vote")
-    for diagnosis in hidden.run("doctor"), server.run("doctor"):
+    expect(len(server.status()["epoch"]["voters"]) == 1, "the unreachable node has a vote")
+    for diagnosis in hidden.command("doctor"), server.command("doctor"):
         expect(diagnosis.returncode == 1 and "cannot connect to" in diagnosis.stdout, diagnosis.stdout)
     hidden.kill()
     hidden.start(f"{start} {home.forward_port()}").wait_until_ready()
-    expect(hidden.ask("PUT", "/file?copies=2", "bytes").status == 201, "the upload gets no second copy")
-    wait_until("`doctor` is content", lambda: not any(machine.run("doctor").returncode for machine in (hidden, server)))
+    expect(hidden.request("PUT", "/file?copies=2", "bytes").status == 201, "the upload gets no second copy")
+    wait_until("`doctor` is content", lambda: not any(machine.command("doctor").returncode for machine in (hidden, server)))
 
 
 class Wiretap:
@@ -285,7 +285,7 @@ def transfer_rate(scenario, is_relayed):
     for host in relay.host, *(home.router for home in homes), *(end.host for end in ends if not is_relayed):
         limit_rate(host, "100mbit")
     scenario.form(relay, ends, "--space 1MB")
-    suspicions = lambda: sum(machine.json("/status")["counters"]["suspicions"] for machine in (relay, *ends))
+    suspicions = lambda: sum(machine.status()["counters"]["suspicions"] for machine in (relay, *ends))
     received = lambda: ends[1].metric("payload_bytes_received_total")
     size, before = 256 * MIB, suspicions()
     with ThreadPoolExecutor(1) as thread:

@@ -4,7 +4,8 @@ import itertools
 import random
 import unittest
 
-from history import DEFINITE, NO_ANSWER, Request, operations
+from harness import NO_ANSWER
+from history import DEFINITE, Request, operations
 from linearizability import OPEN, first_violation
 
 

@@ -13,8 +13,8 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from client import now
 from cluster import wait_until
+from harness import now
 from history import DEFINITE, KEYS, Request
 
 # The clients use the two newest folders. A new one begins after so many seconds.
