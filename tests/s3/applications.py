@@ -21,7 +21,8 @@ import uuid
 from arro3.core import Array, DataType, Table
 from deltalake import CommitProperties, DeltaTable, QueryBuilder, Transaction, write_deltalake
 from deltalake.exceptions import CommitFailedError
-from nodes import FOLDER, Node, client, eventually
+from harness import wait_until
+from nodes import FOLDER, Node, client
 from slatedb.uniffi import DbBuilder, ObjectStore
 
 KILLS = int(os.environ.get("KILLS", 9))
@@ -31,7 +32,7 @@ os.environ.update(AWS_ALLOW_HTTP="true")
 class Application(unittest.TestCase):
     def setUp(self):
         self.nodes, self.bucket = cluster(), uuid.uuid4().hex
-        eventually(lambda: all(is_ready(node.authority) for node in self.nodes))
+        wait_until("all nodes are ready", lambda: all(is_ready(node.authority) for node in self.nodes))
         self.s3 = client(f"http://{PROXY}", retries={"total_max_attempts": 10})
         self.s3.create_bucket(Bucket=self.bucket)
 
@@ -111,7 +112,7 @@ class DeltaLake(Application):
             self.append(table, "a", 0)
         except OSError:
             # deltalake has used up its retries. The failed append must have no effect.
-            eventually(lambda: is_ready(self.nodes[2].authority))
+            wait_until("the node is ready", lambda: is_ready(self.nodes[2].authority))
             self.append(table, "a", 0)
         self.check(["a 0"])
 
@@ -120,7 +121,7 @@ class DeltaLake(Application):
         learner = Node("--no-vote", "--join", self.nodes[0].ask("POST", "/invitations")["invitation"])
         self.addCleanup(learner.process.wait)
         self.addCleanup(learner.process.terminate)
-        eventually(lambda: is_ready(learner.authority) and self.nodes[2].ask("GET", "/status")["live_members"] == 4)
+        wait_until("the learner has joined", lambda: is_ready(learner.authority) and self.nodes[2].status()["live_members"] == 4)
         with Relay(self.nodes[2].authority, r"PUT .*\.json", before=lambda: pause(self.nodes[:2], 14)) as relay:
             self.append(self.open(relay.authority), "a", 0)
         print("\n  answers to the commit:", *relay.statuses)

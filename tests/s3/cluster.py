@@ -13,8 +13,9 @@ import sys
 from statistics import median
 
 from botocore.exceptions import BotoCoreError, ClientError
+from harness import wait_until
 from load import BUCKET, fill, presigned, rate, start_wrk
-from nodes import FOLDER, KEY, SECRET, Node, client, eventually, network
+from nodes import FOLDER, KEY, SECRET, Node, client, network
 
 SIZE, SECONDS = 4096, 4
 # It is divisible by three and by four.
@@ -45,7 +46,7 @@ def minio():
 def nodes(binary):
     Node.binary = binary
     network.cache_clear()
-    eventually(lambda: len(network()[0].ask("GET", "/status")["epoch"]["voters"]) == 3)
+    wait_until("all nodes vote", lambda: len(network()[0].status()["epoch"]["voters"]) == 3)
     return [node.authority for node in network()]
 
 
@@ -92,7 +93,7 @@ clusters = {peer: nodes(options.baseline) if options.baseline else minio(), "nod
 if options.versioning:
     clusters["with versioning"] = nodes(options.binary)
 for servers in clusters.values():
-    eventually(lambda: all(map(has_bucket, servers)))
+    wait_until("every server has the bucket", lambda: all(map(has_bucket, servers)))
 if options.versioning:
     client(f"http://{servers[0]}").put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
 for row in get, listing, put:

@@ -18,7 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from nodes import FOLDER, Node, eventually, send
+from harness import wait_until
+from nodes import FOLDER, Node, send
 
 ADDRESSES = ["10.0.0.7", "10.0.0.8", "10.0.0.9"]
 PROXY, PROXY_LOG = "127.0.0.1:80", FOLDER / "haproxy.log"
@@ -50,9 +51,9 @@ def cluster():
         add_address(address)
         invitation = ["--join", nodes[0].ask("POST", "/invitations")["invitation"]] if nodes else []
         nodes.append(Node(*invitation, listen=f"{address}:7701"))
-    eventually(lambda: all(len(node.ask("GET", "/status")["epoch"]["voters"]) == 3 for node in nodes))
+    wait_until("all nodes vote", lambda: all(len(node.status()["epoch"]["voters"]) == 3 for node in nodes))
     start_proxy()
-    eventually(lambda: is_ready(PROXY))
+    wait_until("the proxy is ready", lambda: is_ready(PROXY))
     return nodes
 
 
@@ -70,7 +71,7 @@ def while_nodes_are_killed(kills, *clients):
                 node.kill()
                 time.sleep(random.uniform(0, 8))
                 node.start()
-                eventually(lambda: is_ready(node.authority))
+                wait_until("the node is ready", lambda: is_ready(node.authority))
         finally:
             is_over.set()
     answers = Counter(re.findall(r"^(-?\d+) ", PROXY_LOG.read_text()[logged:], re.M))

@@ -18,15 +18,16 @@ from pathlib import Path
 from statistics import median
 from urllib.parse import urlencode
 
+from harness import peak_mib, wait_until
 from load import BUCKET, CONNECTIONS, SCRIPTS, fill, free_address, presigned, rate, start_wrk
-from nodes import FOLDER, KEY, MIB, SECRET, Node, client, eventually, send
+from nodes import FOLDER, KEY, MIB, SECRET, Node, client, send
 
 SECONDS = 4
 FILES, FILE_SIZE = 10_000, 10 * 1024
 
 
 def node():
-    return Node("--s3-bucket", BUCKET, log=open(FOLDER / "node.log", "a"))
+    return Node("--s3-bucket", BUCKET, log=FOLDER / "node.log")
 
 
 def sink():
@@ -36,7 +37,7 @@ def sink():
     server = "listen %s:%d; access_log off; " % address + answers
     (FOLDER / "nginx.conf").write_text("daemon off; master_process off; pid nginx.pid; events {} http { server { %s } }" % server)
     atexit.register(subprocess.Popen(["nginx", "-e", "stderr", "-p", FOLDER, "-c", "nginx.conf"]).terminate)
-    eventually(lambda: socket.socket().connect_ex(address) == 0)
+    wait_until("nginx listens", lambda: socket.socket().connect_ex(address) == 0)
     return "%s:%d" % address
 
 
@@ -47,7 +48,7 @@ def garage():
     os.environ.update(GARAGE_DEFAULT_ACCESS_KEY=KEY, GARAGE_DEFAULT_SECRET_KEY=SECRET, GARAGE_DEFAULT_BUCKET=BUCKET)
     command = ["garage", "-c", FOLDER / "garage.toml", "server", "--single-node", "--default-bucket"]
     atexit.register(subprocess.Popen(command, stderr=open(FOLDER / "garage.log", "w")).kill)
-    eventually(lambda: socket.socket().connect_ex(address) == 0)
+    wait_until("Garage listens", lambda: socket.socket().connect_ex(address) == 0)
     return "%s:%d" % address
 
 
@@ -123,8 +124,8 @@ def memory():
 
     with ThreadPoolExecutor(10) as pool:
         list(pool.map(upload, range(10)))
-    peak = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{served.process.pid}/status").read_text())[1])
-    print(f"ten multipart uploads of 1 GiB at once, ten parts of each at a time: {peak >> 10} MiB (goal: at most 256)")
+    peak = peak_mib(served.process)
+    print(f"ten multipart uploads of 1 GiB at once, ten parts of each at a time: {peak:.0f} MiB (goal: at most 256)")
 
 
 ROWS = {"put": put, "get": get, "sync": sync, "list": listing}

@@ -21,8 +21,9 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from harness import wait_until
 from load import BUCKET, presigned
-from nodes import FOLDER, MIB, Node, eventually, network
+from nodes import FOLDER, MIB, Node, network
 
 LIMIT, SAMPLES = 256 * MIB, 100
 
@@ -119,7 +120,7 @@ def run(nodes, lease, count):
             lease.play_round()
         samples.append([folder_size(node) for node in nodes])
         if sample % 5 == 0:
-            status = nodes[0].ask("GET", "/status")
+            status = nodes[0].status()
             times = f"{time.monotonic() - began:.0f} s ({processor_seconds(nodes):.0f} s of processor)"
             log = f"slot {status['history']['slot']}, tail {in_mib([status['history']['tail_bytes']])}"
             print(f"{lease.done()} in {times}: folders {in_mib(samples[-1])}, {log}, {status['payloads']} payloads", flush=True)
@@ -128,9 +129,9 @@ def run(nodes, lease, count):
 
 def join(nodes, lease):
     """Adds a node. Returns it, and all traffic until it has applied the log and serves the lease."""
-    slot, before = nodes[0].ask("GET", "/status")["history"]["slot"], traffic()
+    slot, before = nodes[0].status()["history"]["slot"], traffic()
     newcomer = Node("--join", nodes[0].ask("POST", "/invitations")["invitation"])
-    while (history := newcomer.ask("GET", "/status")["history"])["slot"] < slot or history["catching_up"]:
+    while (history := newcomer.status()["history"])["slot"] < slot or history["catching_up"]:
         assert traffic() - before < LIMIT, "the newcomer has not caught up"
         time.sleep(0.5)
     assert tag_of(read(Connection(newcomer))) == lease.tag
@@ -148,7 +149,7 @@ if options.tmpfs:
     subprocess.check_call(["mount", "-t", "tmpfs", "tmpfs", FOLDER])
     atexit.register(subprocess.check_call, ["umount", "--lazy", FOLDER])
 nodes = network()
-eventually(lambda: len(nodes[0].ask("GET", "/status")["epoch"]["voters"]) == 3)
+wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
 nodes[0].s3.create_bucket(Bucket=BUCKET)
 lease = Lease(nodes, options.overlap)
 samples = run(nodes, lease, options.count)

@@ -1,20 +1,17 @@
 """Real nodes on free ports, and S3 clients for them. Everything ends with the process."""
 
-import atexit
 import functools
 import http.client
-import json
 import os
 import ssl
-import subprocess
 import tempfile
-import time
 import unittest
 import uuid
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import boto3
+import harness
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.config import Config
@@ -32,13 +29,6 @@ for _name in [name for name in os.environ if name.startswith(_FOREIGN) or name.l
     del os.environ[_name]
 os.environ.update(HOME=str(FOLDER), AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET)
 os.environ.update(AWS_DEFAULT_REGION="us-east-1", AWS_REGION="us-east-1", AWS_EC2_METADATA_DISABLED="true")
-
-
-def eventually(claim):
-    deadline = time.monotonic() + 60
-    while not claim():
-        assert time.monotonic() < deadline, "it did not happen in a minute"
-        time.sleep(0.005)
 
 
 def send(method, url, body=None, headers=()):
@@ -76,41 +66,17 @@ def client(url, key=KEY, secret=SECRET, **config):
     return boto3.client("s3", endpoint_url=url, verify=False, config=config, **credentials)
 
 
-class Node:
+class Node(harness.Node):
+    """A running node with an S3 client. It finds its root key in the AWS variables, as in a user's shell."""
+
     binary = os.environ["TARGET"] + "/debug/gossip-cdn"
 
     def __init__(self, *flags, log=None, has_root_key=True, listen="127.0.0.1:0"):
-        self.data, self.authority, self.log = FOLDER / uuid.uuid4().hex, listen, log
+        quiet = [] if log else ["--log", "error"]
+        super().__init__(self.binary, FOLDER / uuid.uuid4().hex, "--no-bootstrap", *flags, *quiet, listen=listen, log=log)
         self.environment = {name: value for name, value in os.environ.items() if has_root_key or "AWS_" not in name}
-        self.flags = [*flags] if log else [*flags, "--log", "error"]
         self.start()
-        atexit.register(self.kill)
         self.s3 = client(self.url)
-
-    def start(self):
-        command = [self.binary, "node", "--no-bootstrap", "--listen", self.authority, "--data", self.data, *self.flags]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self.log, text=True, env=self.environment)
-        with self.process.stdout as said:
-            self.url = said.readline().split()[2]
-        self.authority = urlsplit(self.url).netloc
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-
-    def admin_key(self):
-        """The id and the secret in the data folder; None if the node is open."""
-        file = self.data / "admin-key"
-        return tuple(file.read_text().strip().split(":", 1)) if file.exists() else None
-
-    def ask(self, method, path, body=None):
-        """Calls the native API as the operator."""
-        headers = {"Accept": "application/json"} | ({"Content-Type": "application/json"} if body else {})
-        if key := self.admin_key():
-            headers["Authorization"] = "Bearer " + ":".join(key)
-        answer = send(method, self.url + path, body and json.dumps(body), headers)
-        assert answer.status < 300, answer.data
-        return json.loads(answer.data or "null")
 
     def issue(self, *may, **more):
         """Issues a key with those permissions, and returns its id and its secret."""
@@ -127,7 +93,7 @@ def network(*flags):
     nodes = [Node(*flags)]
     nodes += [Node("--join", nodes[0].ask("POST", "/invitations")["invitation"], *flags) for _ in range(2)]
     for node in nodes:
-        eventually(lambda: [member["state"] for member in node.ask("GET", "/members")["members"]] == ["alive"] * 3)
+        harness.wait_until("the nodes know each other", lambda: [member["state"] for member in node.ask("GET", "/members")["members"]] == ["alive"] * 3)
     return nodes
 
 

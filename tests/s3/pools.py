@@ -18,10 +18,10 @@ import threading
 import time
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from statistics import median
 from urllib.parse import urlsplit
 
+from harness import peak_mib
 from nodes import FOLDER, MIB, Node, client, send, signed
 
 GOAL_SECONDS, GOAL_MIB = 1, 256
@@ -152,10 +152,6 @@ def measure(requests, rounds):
     return seconds
 
 
-def peak_mib(node):
-    return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) // 1024
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", default=Node.binary, help="the node's program [default: %(default)s]")
@@ -164,13 +160,13 @@ def main():
     arguments = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
     Node.binary = arguments.binary
-    node = Node(log=open(FOLDER / "node.log", "a"))
+    node = Node(log=FOLDER / "node.log")
     for bucket in "greedy", "other", "public":
         node.s3.create_bucket(Bucket=bucket)
     node.s3.put_object(Bucket="public", Key="large", Body=os.urandom(32 * MIB))
     node.ask("PATCH", "/-/buckets/public?public=true&listable=true")
     requests = requests_of(node.url, node.issue("read,write:other"))
-    quiet, quiet_mib = measure(requests, arguments.rounds), peak_mib(node)
+    quiet, quiet_mib = measure(requests, arguments.rounds), int(peak_mib(node.process))
 
     processes = multiprocessing.get_context("fork")
     is_ready = processes.Event()
@@ -180,7 +176,7 @@ def main():
         assert attacker.is_alive(), "the attacker has failed"
     before = metrics(node, "pool_used")
     busy = measure(requests, arguments.rounds)
-    after, refusals, mib = metrics(node, "pool_used"), metrics(node, "pool_refusals_total"), peak_mib(node)
+    after, refusals, mib = metrics(node, "pool_used"), metrics(node, "pool_refusals_total"), int(peak_mib(node.process))
     assert attacker.is_alive(), "the attacker has failed"
     files = len(os.listdir(f"/proc/{node.process.pid}/fd"))
     attacker.kill()

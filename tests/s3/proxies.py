@@ -17,7 +17,8 @@ from pathlib import Path
 
 from botocore.exceptions import ClientError
 
-from nodes import FOLDER, KEY, SECRET, Node, client, eventually, send
+from harness import wait_until
+from nodes import FOLDER, KEY, SECRET, Node, client, send
 
 REPOSITORY = Path(__file__).parents[2]
 PUBLIC_ADDRESS = "203.0.113.7"
@@ -77,7 +78,7 @@ class Proxies(unittest.TestCase):
             proxy = subprocess.Popen(command.format(folder).split(), cwd=folder, stdout=log, stderr=log)
         self.addCleanup(proxy.wait)
         self.addCleanup(proxy.terminate)
-        eventually(lambda: proxy.poll() is not None or curl(self.url + "/healthz")[0] == 200)
+        wait_until("the proxy answers or ends", lambda: proxy.poll() is not None or curl(self.url + "/healthz")[0] == 200)
         self.assertIsNone(proxy.poll(), (folder / "log").read_text())
 
     def check_lock(self, version="s3v4"):

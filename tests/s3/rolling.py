@@ -10,6 +10,7 @@ from faults import PROXY, PROXY_LOG, cluster, is_ready
 import argparse
 import itertools
 import os
+import signal
 import sys
 import threading
 import time
@@ -18,7 +19,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from nodes import MIB, Node, client, eventually
+from harness import wait_until
+from nodes import MIB, Node, client
 
 BUCKET = "rolling"
 
@@ -78,13 +80,12 @@ class Client:
 
 def restart(node, seconds_down):
     begun = time.monotonic()
-    node.process.terminate()
-    assert node.process.wait() == 0, "the node did not stop cleanly"
+    node.stop(signal.SIGTERM)
     stopped = time.monotonic()
     time.sleep(seconds_down)
     node.start()
     started = time.monotonic()
-    eventually(lambda: is_ready(node.authority))
+    wait_until("the node is ready", lambda: is_ready(node.authority))
     times = stopped - begun, started - stopped, time.monotonic() - started
     print(time.strftime("%T"), node.authority, "stopped in %.1f s, was down for %.1f s, and caught up in %.1f s" % times, flush=True)
 

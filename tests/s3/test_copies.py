@@ -4,14 +4,15 @@ import os
 import zlib
 from base64 import b64encode
 
-from nodes import MIB, Node, WithBucket, client, eventually
+from harness import wait_until
+from nodes import MIB, Node, WithBucket, client
 
 LARGE = os.urandom(11 * MIB)
 
 
 def moved(node):
     """The bytes of payloads that a node has fetched."""
-    return node.ask("GET", "/status")["transfers"]["payload_bytes_received"]
+    return node.status()["transfers"]["payload_bytes_received"]
 
 
 class Copies(WithBucket):
@@ -34,10 +35,10 @@ class Copies(WithBucket):
     def test_a_rename_at_a_node_without_the_bytes_moves_none_and_survives_the_loss_of_a_holder(self):
         first = Node("--space", "1TiB")
         nodes = [first, *(Node("--join", first.ask("POST", "/invitations")["invitation"], "--space", space) for space in ("1TiB", "64MiB"))]
-        eventually(lambda: len(first.ask("GET", "/status")["epoch"]["voters"]) == 3)
+        wait_until("all nodes vote", lambda: len(first.status()["epoch"]["voters"]) == 3)
         first.ask("POST", "/-/placement?copies=2")
         knows_layout = lambda shown: (len(shown["nodes"]), shown["copies"]) == (3, "2")
-        eventually(lambda: all(knows_layout(node.ask("GET", "/-/placement")) for node in nodes))
+        wait_until("all nodes know the layout", lambda: all(knows_layout(node.ask("GET", "/-/placement")) for node in nodes))
         self.b = lacking = nodes[2]
         first.s3.create_bucket(Bucket=self.bucket)
         self.upload_in_parts(first)

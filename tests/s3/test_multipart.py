@@ -6,7 +6,8 @@ import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
-from nodes import MIB, Node, WithBucket, eventually, signed
+from harness import wait_until
+from nodes import MIB, Node, WithBucket, signed
 
 LARGE = os.urandom(5 * MIB)
 
@@ -96,8 +97,8 @@ class Multipart(WithBucket):
         with socket.create_connection(self.a.authority.split(":")) as connection:
             lines = [f"PUT {path} HTTP/1.1", *map(": ".join, headers.items()), "", ""]
             connection.sendall("\r\n".join(lines).encode() + LARGE)
-            eventually(lambda: os.listdir(self.a.data / "tmp"))
-        eventually(lambda: not os.listdir(self.a.data / "tmp"))
+            wait_until("the part has a temporary file", lambda: os.listdir(self.a.data / "tmp"))
+        wait_until("the temporary file is removed", lambda: not os.listdir(self.a.data / "tmp"))
         self.complete([first])
         self.assertEqual(self.read(), b"first")
 
@@ -107,7 +108,7 @@ class Multipart(WithBucket):
         parts = [self.part(self.a, number, LARGE) for number in range(1, 13)]
         with ThreadPoolExecutor() as pool:
             completing = pool.submit(self.complete, parts)
-            eventually(lambda: os.listdir(self.a.data / "tmp") or completing.done())
+            wait_until("the completion has begun", lambda: os.listdir(self.a.data / "tmp") or completing.done())
             self.a.kill()
         self.a.start()
         if not self.keys():
@@ -130,4 +131,4 @@ class Multipart(WithBucket):
         self.begin()
         self.a.kill()
         self.a.start()
-        eventually(lambda: self.uploads() == [self.upload["UploadId"]])
+        wait_until("only the new upload is listed", lambda: self.uploads() == [self.upload["UploadId"]])

@@ -10,7 +10,8 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from nodes import KEY, SECRET, Node, WithBucket, client, eventually, send
+from harness import wait_until
+from nodes import KEY, SECRET, Node, WithBucket, client, send
 
 REMOTE = [("X-Forwarded-For", "192.168.0.9")]
 STORED = ["Cache-Control", "Content-Disposition", "Content-Encoding", "Content-Language", "Content-Type", "x-amz-meta-a"]
@@ -136,7 +137,7 @@ class Parity(WithBucket):
 
     def test_the_same_preconditions_give_the_same_status(self):
         self.a.s3.put_object(**self.at, Body=b"1")
-        eventually(lambda: native("GET", self.url, (KEY, SECRET), [("If-Modified-Since", FUTURE)]).status == 304)
+        wait_until("a date in the future gives 304", lambda: native("GET", self.url, (KEY, SECRET), [("If-Modified-Since", FUTURE)]).status == 304)
         table = [
             ({"If-Match": "TAG"}, 200),
             ({"If-Match": '"other"'}, 412),

@@ -6,7 +6,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import ClientError
-from nodes import KEY, MIB, SECRET, Node, client, eventually, send, signed
+from harness import wait_until
+from nodes import KEY, MIB, SECRET, Node, client, send, signed
 from pools import begin, metrics
 
 AT = {"Bucket": "bucket", "Key": "key"}
@@ -19,12 +20,12 @@ class Pools(unittest.TestCase):
         cls.node.s3.create_bucket(Bucket="bucket")
 
     def setUp(self):
-        eventually(lambda: [metrics(self.node, "pool_used")[pool] for pool in ("uploads", "body_bytes")] == [0, 0])
+        wait_until("the pools are empty", lambda: [metrics(self.node, "pool_used")[pool] for pool in ("uploads", "body_bytes")] == [0, 0])
 
     def hold(self, pool, amount, connections, node=None):
         for connection in connections:
             self.addCleanup(connection.close)
-        eventually(lambda: metrics(node or self.node, "pool_used")[pool] == amount)
+        wait_until("the pool holds that amount", lambda: metrics(node or self.node, "pool_used")[pool] == amount)
 
     def test_a_presigned_url_cannot_use_up_the_upload_slots_of_its_key(self):
         url = self.node.s3.generate_presigned_url("put_object", AT)
@@ -37,7 +38,7 @@ class Pools(unittest.TestCase):
         other = Node("--join", home.ask("POST", "/invitations")["invitation"], "--max-uploads", "8")
         self.addCleanup(home.kill)
         self.addCleanup(other.kill)
-        eventually(lambda: [member["state"] for member in other.ask("GET", "/members")["members"]] == ["alive"] * 2)
+        wait_until("the nodes know each other", lambda: [member["state"] for member in other.ask("GET", "/members")["members"]] == ["alive"] * 2)
         part = {**AT, "UploadId": home.s3.create_multipart_upload(**AT)["UploadId"], "PartNumber": 1}
         url = other.s3.generate_presigned_url("upload_part", part)
         self.hold("uploads", 4, [begin("PUT", url, {"Content-Length": 1000}) for _ in range(8)], other)

@@ -5,7 +5,8 @@ import subprocess
 import time
 from datetime import datetime, timedelta, timezone
 
-from nodes import Node, WithBucket, client, eventually, post, send
+from harness import wait_until
+from nodes import Node, WithBucket, client, post, send
 
 
 def in_days(days):
@@ -228,11 +229,11 @@ class Expiry(WithBucket):
         rules = [past | {"ID": str(number), "Filter": one} for number, one in enumerate(filters)]
         self.b.s3.put_bucket_lifecycle_configuration(Bucket=self.bucket, LifecycleConfiguration={"Rules": rules})
         self.assertEqual(self.c.s3.get_bucket_lifecycle_configuration(Bucket=self.bucket)["Rules"], rules)
-        eventually(lambda: self.keys() == ["kept"])
+        wait_until("the objects have expired", lambda: self.keys() == ["kept"])
         self.assertIn('rule-id="0"', put("tmp/after")["Expiration"])
-        eventually(lambda: self.keys() == ["kept"])
+        wait_until("the later object has expired", lambda: self.keys() == ["kept"])
 
     def test_a_blob_expires_at_every_node(self):
         brief, lasting = (self.a.ask("POST", f"/blobs?public&visible&expires={time}", "bytes")["id"] for time in ("1s", "7d"))
-        eventually(lambda: self.c.ask("GET", f"/blobs/{brief}/versions")["versions"][0]["deleted"])
+        wait_until("the blob has expired", lambda: self.c.ask("GET", f"/blobs/{brief}/versions")["versions"][0]["deleted"])
         self.assertEqual(send("GET", f"{self.c.url}/blobs/{lasting}").status, 200)

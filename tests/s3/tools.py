@@ -14,8 +14,9 @@ import unittest
 import uuid
 
 import pyarrow.fs
+from harness import wait_until
 from load import free_address
-from nodes import FOLDER, KEY, SECRET, Node, client, eventually, send
+from nodes import FOLDER, KEY, SECRET, Node, client, send
 
 HAPROXY = "defaults\n mode http\n timeout connect 5s\n timeout client 1m\n timeout server 1m\nlisten s3\n balance roundrobin\n"
 BACKEND = """terraform {
@@ -43,12 +44,12 @@ def setUpModule():
     global URL
     nodes = [Node("--encrypted-disks")]
     nodes += [Node("--encrypted-disks", "--join", nodes[0].ask("POST", "/invitations")["invitation"]) for _ in range(2)]
-    eventually(lambda: len(nodes[0].ask("GET", "/status")["epoch"]["voters"]) == 3)
+    wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
     address = "%s:%s" % free_address()
     (FOLDER / "haproxy").write_text(f"{HAPROXY} bind {address}\n" + "".join(f" server {n} {node.authority}\n" for n, node in enumerate(nodes)))
     atexit.register(subprocess.Popen(["haproxy", "-n", "200", "-f", FOLDER / "haproxy"]).kill)
     URL = f"http://{address}"
-    eventually(lambda: subprocess.call(["curl", "-so", os.devnull, URL]) == 0)
+    wait_until("the proxy answers", lambda: subprocess.call(["curl", "-so", os.devnull, URL]) == 0)
     os.environ.update(AWS_ENDPOINT_URL_S3=URL, MC_HOST_cdn=f"http://{KEY}:{SECRET}@{address}")
 
 
@@ -79,7 +80,7 @@ class Tools(unittest.TestCase):
             self.assertIn(answer, self.say("mc " + question))
         self.assertEqual(send("GET", f"{URL}/{self.bucket}/open/a").data, b"a")
         self.say("mc anonymous set none @/open")
-        eventually(lambda: send("GET", f"{URL}/{self.bucket}/open/a").status == 401)
+        wait_until("the object is private again", lambda: send("GET", f"{URL}/{self.bucket}/open/a").status == 401)
 
     def test_opentofu_with_encryption_and_a_lock_file(self):
         (self.folder / "main.tf").write_text(BACKEND % self.bucket)
@@ -109,7 +110,7 @@ class Tools(unittest.TestCase):
             command = ["chromium", "--headless", "--no-sandbox", "--remote-debugging-port=0", f"http://localhost:{site.server_port}/"]
             browser = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             self.addCleanup(lambda: (browser.terminate(), browser.wait()))
-            eventually(lambda: any(path.startswith("/uploaded/") for path in asked))
+            wait_until("the page has uploaded its file", lambda: any(path.startswith("/uploaded/") for path in asked))
             site.shutdown()
         self.assertIn("/uploaded/1", asked)
         self.assertEqual(self.s3.get_object(Bucket=self.bucket, Key="hello.txt")["Body"].read(), b"hello")

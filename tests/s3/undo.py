@@ -11,7 +11,6 @@ import glob
 import hashlib
 import http.client
 import os
-import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,8 +18,9 @@ from datetime import datetime, timedelta, timezone
 from statistics import median
 
 from botocore.exceptions import ClientError
+from harness import wait_until
 from load import BUCKET, CONNECTIONS, presigned, rate, start_wrk
-from nodes import FOLDER, Node, client, eventually, network, send
+from nodes import FOLDER, Node, client, network, send
 
 
 def each(node, method, keys, body=lambda key: None):
@@ -39,13 +39,8 @@ def each(node, method, keys, body=lambda key: None):
         return {key: body for bodies in pool.map(some, range(CONNECTIONS)) for key, body in bodies.items()}
 
 
-def metric(node, name):
-    text = send("GET", node.url + "/metrics", None, {"Authorization": "Bearer " + ":".join(node.admin_key())}).data.decode()
-    return float(re.search(rf"(?m)^gossip_cdn_{name} (\S+)", text)[1])
-
-
 def stored(node):
-    return node.ask("GET", "/status")["payload_bytes"]
+    return node.status()["payload_bytes"]
 
 
 def is_refused(call, **arguments):
@@ -67,7 +62,7 @@ def restore(a, b, c):
         assert "Errors" not in thief.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": key} for key in keys[first : first + 1000]]})
     version = thief.list_object_versions(Bucket=BUCKET, MaxKeys=2)["Versions"][1]
     assert is_refused(thief.delete_object, Bucket=BUCKET, Key=version["Key"], VersionId=version["VersionId"])
-    eventually(lambda: stored(a) == stored(b) == stored(c))
+    wait_until("all nodes store the same", lambda: stored(a) == stored(b) == stored(c))
     before, began = stored(a), time.monotonic()
     environment = os.environ | {"GOSSIP_CDN_KEY": ":".join(c.admin_key()), "GOSSIP_CDN_NODE": c.url}
     subprocess.run([Node.binary, "restore", f"{BUCKET}/files", "--at", then], env=environment, check=True)
@@ -86,7 +81,7 @@ def expiry(*nodes):
         return {"ID": f"{days} days", "Status": "Enabled", "Filter": {"Prefix": prefix}, "Expiration": {"Days": days}}
 
     def total(name):
-        return [metric(node, name) for node in nodes]
+        return [node.metric(name) for node in nodes]
 
     a, due = nodes[0], [f"due/{number}" for number in range(1000)]
     a.s3.put_bucket_lifecycle_configuration(Bucket=BUCKET, LifecycleConfiguration={"Rules": [rule("", 30), rule("due/", 1)]})
@@ -103,7 +98,7 @@ def expiry(*nodes):
         node.environment |= ahead_by(3)
         node.start()
     began = time.monotonic()
-    eventually(lambda: all(stored(node) < 100_000 for node in nodes))
+    wait_until("the expired objects are removed", lambda: all(stored(node) < 100_000 for node in nodes))
     print(f"three days later, the room is back on every node {time.monotonic() - began:.1f} s after the start")
     print("objects left:", a.ask("GET", f"/-/buckets/{BUCKET}?limit=1")["bucket"]["usage"]["objects"])
     print("expired:", total("expired_total"), "examined:", total("expiry_reads_total"))
@@ -133,7 +128,7 @@ def clock(*nodes):
         node.kill()
         usual, node.environment = node.environment, node.environment | ahead
         node.start()
-        eventually(lambda: send("GET", node.url + "/readyz").status == 200)
+        wait_until("the node is ready", lambda: send("GET", node.url + "/readyz").status == 200)
         # The client's clock must be ahead too, or the node would refuse its signature.
         command = ["aws", "--endpoint-url", node.url, "s3api", "delete-object", "--bucket", "locked", "--key", "key"]
         command += ["--version-id", at["VersionId"], "--bypass-governance-retention"]
@@ -142,7 +137,7 @@ def clock(*nodes):
         node.kill()
         node.environment = usual
         node.start()
-        eventually(lambda: send("GET", node.url + "/readyz").status == 200)
+        wait_until("the node is ready", lambda: send("GET", node.url + "/readyz").status == 200)
     assert a.s3.get_object(**at)["Body"].read() == b"kept"
     print("each node refused the admin while its clock was a year ahead")
 
@@ -152,6 +147,6 @@ parser.add_argument("what", choices=["restore", "expiry", "listing", "clock"])
 parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
 options = parser.parse_args()
 Node.binary = options.binary
-eventually(lambda: len(network()[0].ask("GET", "/status")["epoch"]["voters"]) == 3)
+wait_until("all nodes vote", lambda: len(network()[0].status()["epoch"]["voters"]) == 3)
 network()[0].s3.create_bucket(Bucket=BUCKET)
 globals()[options.what](*network())

@@ -25,13 +25,13 @@ def check(old, new):
     node = Node()
     create_buckets(node)
     expected = [kind(node) for kind in KINDS for _ in range(30)]
-    key, node_id, before = node.issue("read"), node.ask("GET", "/status")["id"], folder_format(node)
+    key, node_id, before = node.issue("read"), node.status()["id"], folder_format(node)
 
     def restart(binary):
         node.kill()
         node.binary = binary
         node.start()
-        assert not lost(node, expected) and node.ask("GET", "/status")["id"] == node_id
+        assert not lost(node, expected) and node.status()["id"] == node_id
         assert client(node.url, *key).list_objects_v2(Bucket="strong")["KeyCount"] > 0
         expected.extend(kind(node) for kind in KINDS)
 

@@ -8,6 +8,7 @@ since the step before. At the end, every node must show all writes.
 """
 
 import itertools
+import signal
 import sys
 import threading
 import time
@@ -15,7 +16,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 from folder import folder_format
-from nodes import Node, eventually, send
+from harness import wait_until
+from nodes import Node, send
 from writes import FAILURES, KINDS, command, create_buckets, lost
 
 # How many writes of each kind each node must acknowledge after each step.
@@ -49,7 +51,7 @@ class Load:
         before = self.counts.copy()
         for each in [(node, kind) for node in self.nodes for kind in KINDS]:
             for count in range(before[each], before[each] + WRITES_PER_STEP):
-                eventually(lambda: self.counts[each] > count)
+                wait_until("a write is acknowledged", lambda: self.counts[each] > count)
 
 
 class Network:
@@ -57,9 +59,7 @@ class Network:
         Node.binary = binary
         self.nodes, self.lost, self.verified = [Node()], set(), 0
         self.nodes += [Node("--join", self.invitation()) for _ in range(2)]
-        eventually(lambda: all(len(node.ask("GET", "/status")["epoch"]["voters"]) == 3 for node in self.nodes))
-        for node in self.nodes:
-            node.binary = binary
+        wait_until("all nodes vote", lambda: all(len(node.status()["epoch"]["voters"]) == 3 for node in self.nodes))
         create_buckets(self.nodes[0])
         self.load = Load(self.nodes)
 
@@ -67,7 +67,7 @@ class Network:
         return self.nodes[0].ask("POST", "/invitations")["invitation"]
 
     def put_into_service(self, node, step):
-        eventually(lambda: send("GET", node.url + "/readyz?strong").status == 200)
+        wait_until("the node is ready", lambda: send("GET", node.url + "/readyz?strong").status == 200)
         self.load.nodes = list(self.nodes)
         self.check(step)
 
@@ -75,8 +75,7 @@ class Network:
         node = self.nodes[index]
         self.load.await_writes()
         self.load.nodes = [other for other in self.nodes if other is not node]
-        node.process.terminate()
-        assert node.process.wait() == 0, "the node did not stop cleanly"
+        node.stop(signal.SIGTERM)
         # The node will have to catch up with these.
         self.load.await_writes()
         node.binary = binary
@@ -89,7 +88,7 @@ class Network:
         self.put_into_service(self.nodes[-1], f"node {len(self.nodes)} joined")
 
     def protocols(self):
-        return [node.ask("GET", "/status")["protocol"] for node in self.nodes]
+        return [node.status()["protocol"] for node in self.nodes]
 
     def check(self, step):
         self.load.await_writes()
@@ -98,10 +97,10 @@ class Network:
         self.verify(self.verified)
         protocols = self.protocols()
         for node in self.nodes:
-            status = node.ask("GET", "/status")
+            status = node.status()
             rejected = [each for each in status["misbehaviour"] if each["kind"] in ["foreign", "malformed"]]
             assert not rejected and not status["incompatible"], status
-            eventually(lambda: Counter(each["protocol"] for each in node.ask("GET", "/network")["nodes"]) == Counter(protocols))
+            wait_until("the node knows every protocol version", lambda: Counter(each["protocol"] for each in node.ask("GET", "/network")["nodes"]) == Counter(protocols))
         if len(set(protocols)) > 1:
             assert "different releases" in command(self.nodes[0], "doctor").stdout
         print(time.strftime("%T"), f"{step}: protocols {protocols}, {self.verified} writes, {len(self.lost)} lost")

@@ -3,7 +3,6 @@
 import http.client
 import os
 import random
-import subprocess
 import time
 import uuid
 
@@ -23,8 +22,7 @@ FAILURES = Refused, BotoCoreError, ClientError, OSError, http.client.HTTPExcepti
 
 def command(node, *arguments):
     """Runs the node's own command line against it."""
-    environment = os.environ | {"GOSSIP_CDN_KEY": f"{KEY}:{SECRET}"}
-    return subprocess.run([node.binary, *arguments, "--node", node.url], capture_output=True, text=True, env=environment)
+    return node.command(*arguments, GOSSIP_CDN_KEY=f"{KEY}:{SECRET}")
 
 
 def content():
