@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from statistics import median
 
+from harness import peak_mib
 from mirrors import mirrors
 from purges import purges
 from rows import run
@@ -120,8 +121,12 @@ def crash():
             time.sleep(5)
             origin.stop()
             cache.stop()
-            for number in range(len(cache.ports)):
-                cache.run(number) if kind is Nodes else (cache.start(), time.sleep(3))
+            if kind is Nodes:
+                for node in cache.members:
+                    node.start()
+            else:
+                cache.start()
+                time.sleep(3)
             print(f"  {kind.name}: {served() / 10:.1f} %")
 
 
@@ -146,26 +151,27 @@ def hits():
 
 def million():
     """One node caches 1,000,000 URLs (goals: no records, 256 MiB of memory, a start within 2 s)"""
-    with Files() as origin, OneNode(origin) as node:
-        records = node.status(0)["records"]
-        crawl(node, 0, 1_000_000)
-        status, memory = node.status(0), node.memory(0)
-        node.kill(0)
+    with Files() as origin, OneNode(origin) as cache:
+        (node,) = cache.members
+        records = node.status()["records"]
+        crawl(cache, 0, 1_000_000)
+        status, memory = node.status(), peak_mib(node.process)
+        node.kill()
         start = time.monotonic()
-        node.run(0)
-        assert hit_rate(node, [0]) == 1
+        node.start()
+        assert hit_rate(cache, [0]) == 1
         print(f"  {status['cache']['items']} URLs, {status['records'] - records} records, at most {memory:.0f} MiB of memory")
-        print(f"  first hit {time.monotonic() - start:.2f} s after the start; hit rate {hit_rate(node, range(0, 1_000_000, 1000)):.3f}")
+        print(f"  first hit {time.monotonic() - start:.2f} s after the start; hit rate {hit_rate(cache, range(0, 1_000_000, 1000)):.3f}")
 
 
 def scan():
     """A crawl of ten times the cache's size passes a hot set of a third of it (goals: 0.9 of its hit rate; the blob stays)"""
-    with Files() as origin, OneNode(origin, "--space", "32MiB") as node:
-        connection, content, hot = Connection(node.ports[0]), os.urandom(16 * MIB), range(3500)
+    with Files() as origin, OneNode(origin, "--space", "32MiB") as cache:
+        connection, content, hot = Connection(cache.ports[0]), os.urandom(16 * MIB), range(3500)
         link = connection.ask("PUT", "/kept", {"Authorization": ADMIN["Authorization"]}, content).headers["Location"]
-        before = [hit_rate(node, hot) for _ in range(2)][1]
-        crawl(node, len(hot), 160 * KIB)
-        print(f"  hit rate {before:.2f}, then {hit_rate(node, hot):.2f}; the cache has {node.status(0)['cache']['bytes'] / MIB:.1f} of 16 MiB")
+        before = [hit_rate(cache, hot) for _ in range(2)][1]
+        crawl(cache, len(hot), 160 * KIB)
+        print(f"  hit rate {before:.2f}, then {hit_rate(cache, hot):.2f}; the cache has {cache.members[0].status()['cache']['bytes'] / MIB:.1f} of 16 MiB")
         assert connection.ask("GET", link, ADMIN).data == content
 
 

@@ -64,7 +64,7 @@ class Run:
         """A node that returns is held to every purge so far."""
         data, copy = nodes.folder / "2", nodes.folder / "copy"
         if step in (2000, 4000, 6000):
-            nodes.kill(1 if step == 2000 else 2)
+            nodes.members[1 if step == 2000 else 2].kill()
         if step == 4000:
             shutil.copytree(data, copy)
         if step == 6000:
@@ -73,7 +73,7 @@ class Run:
             subprocess.run([nodes.binary, "restore", "--in-place", "--data", data], check=True, capture_output=True)
         if number := {2100: 1, 4000: 2, 6500: 2}.get(step):
             self.oldest[number].update(self.versions)
-            nodes.run(number)
+            nodes.members[number].start()
 
 
 def purges():
@@ -83,7 +83,7 @@ def purges():
         readers = [threading.Thread(target=run.read, args=pair, daemon=True) for pair in [*enumerate(nodes.ports)] * 2]
         for reader in readers:
             reader.start()
-        connection, records = Connection(nodes.ports[0]), nodes.status(0)["records"]
+        connection, records = Connection(nodes.ports[0]), nodes.members[0].status()["records"]
         for step in range(PURGES):
             run.disturb(nodes, step)
             times.append(run.purge(nodes, connection, step % 3))
@@ -91,7 +91,7 @@ def purges():
                 response = connection.ask("PUT", "/blob?visible", ADMIN, b"x")
                 assert response.status == 201, response.data
                 writes.append(response.wait)
-        run.is_over, added = True, nodes.status(0)["records"] - records - len(writes)
+        run.is_over, added = True, nodes.members[0].status()["records"] - records - len(writes)
     assert 0 not in run.failed, "a request has failed at the node that never stopped"
     print(f"  {len(run.old)} old answers of {len(run.old) + len(run.answers)}; {run.during_fetch} purges came during a fetch; {added} records")
     print("  p99: %.1f ms; visible write: %.1f ms" % tuple(1000 * quantiles(all, n=100)[98] for all in (times, writes)))

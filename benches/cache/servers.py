@@ -3,9 +3,6 @@
 import contextlib
 import http.client
 import http.server
-import json
-import os
-import re
 import shutil
 import socket
 import subprocess
@@ -14,22 +11,12 @@ import threading
 import time
 from pathlib import Path
 
+from harness import Node, wait_until
+
 NAME = "www.example.org"
 KEY = "root:a-secret-for-measurements"
 ADMIN = {"Authorization": f"Bearer {KEY}", "Accept": "application/json"}
 PORTS = iter(range(20_000, 30_000))
-
-
-def wait_until(claim):
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            if claim():
-                return
-        except (OSError, http.client.HTTPException):
-            pass
-        assert time.monotonic() < deadline, "it did not happen in a minute"
-        time.sleep(0.005)
 
 
 def free_port():
@@ -37,6 +24,11 @@ def free_port():
     for port in PORTS:
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
             return port
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 class Connection(http.client.HTTPConnection):
@@ -66,12 +58,15 @@ def get(port, path, **headers):
 class Server:
     """Processes with a folder. `ports` are those for clients."""
 
+    process = None
+
     def __enter__(self):
-        self.folder, self.processes, self.ports = Path(tempfile.mkdtemp(prefix="cache-")), {}, [free_port()]
+        self.folder = Path(tempfile.mkdtemp(prefix="cache-"))
+        self.ports = [free_port()]
         self.folder.chmod(0o755)
         try:
             self.start()
-            wait_until(lambda: not socket.create_connection(("127.0.0.1", self.ports[0])).close())
+            wait_until("the server listens", lambda: is_listening(self.ports[0]))
         except BaseException:
             self.__exit__()
             raise
@@ -81,13 +76,13 @@ class Server:
         self.stop()
         shutil.rmtree(self.folder)
 
-    def spawn(self, number, *command, **more):
-        self.processes[number] = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, **more)
+    def spawn(self, *command, **more):
+        self.process = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, **more)
 
     def stop(self):
-        for process in self.processes.values():
-            process.terminate()
-            process.wait()
+        if self.process:
+            self.process.terminate()
+            self.process.wait()
 
     def nginx(self, http, server, workers="auto", listen=""):
         paths = "".join(f"{kind}_temp_path {self.folder}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
@@ -96,7 +91,7 @@ class Server:
             f"http {{ {paths} sendfile on; keepalive_requests 100000000; access_log off; {http}"
             f"server {{ listen 127.0.0.1:{self.ports[0]} {listen}; {server} }} }}"
         )
-        self.spawn(0, "nginx", "-e", "/dev/null", "-c", self.folder / "nginx.conf")
+        self.spawn("nginx", "-e", "/dev/null", "-c", self.folder / "nginx.conf")
 
 
 class Files(Server):
@@ -176,43 +171,35 @@ class Varnish(Cache):
 
     def start(self):
         flags = "-F", "-j", "none", "-n", self.folder, "-s", "malloc,2g", "-b", self.origin
-        self.spawn(0, "varnishd", "-a", f"127.0.0.1:{self.ports[0]}", *flags, stderr=subprocess.DEVNULL)
+        self.spawn("varnishd", "-a", f"127.0.0.1:{self.ports[0]}", *flags, stderr=subprocess.DEVNULL)
 
 
 class Nodes(Cache):
-    """Three nodes of a closed network."""
+    """Three nodes of a closed network. `members` has them in the order of `ports`."""
 
     name, binary, count = "three nodes", None, 3
+    members = ()
 
     def start(self):
         self.ports += [free_port() for _ in range(self.count - 1)]
-        for number in range(self.count):
-            self.run(number, *(["--join", f"http://127.0.0.1:{self.ports[0]}"] if number else []))
-        wait_until(lambda: all(self.status(number)["live_members"] == self.count for number in range(self.count)))
+        self.members = [self.member(number) for number in range(self.count)]
+        first, *others = self.members
+        first.start()
+        for node in others:
+            node.start("--join", first.url)
+        wait_until("the nodes know each other", lambda: all(node.status()["live_members"] == self.count for node in self.members))
 
-    def run(self, number, *more):
-        flags = "--listen", f"127.0.0.1:{self.ports[number]}", "--data", self.folder / str(number), "--log", "error"
-        key = dict(zip(("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET"), KEY.split(":")))
-        self.spawn(number, self.binary, "node", *flags, *self.serves(), *self.options, *more, env=os.environ | key)
-        wait_until(lambda: self.status(number))
+    def member(self, number):
+        flags = "--log", "error", *self.serves(), *self.options
+        listen = f"127.0.0.1:{self.ports[number]}"
+        return Node(self.binary, self.folder / str(number), *flags, listen=listen, root_key=KEY.split(":"))
 
     def serves(self):
         return "--origin", f"{NAME}=http://{self.origin}"
 
-    def memory(self, number):
-        """The most memory that a node has had, in MiB."""
-        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.processes[number].pid}/status").read_text())[1]) / 1024
-
-    def status(self, number):
-        return json.loads(Connection(self.ports[number]).ask("GET", "/status", ADMIN).data)
-
-    def kill(self, number):
-        self.processes[number].kill()
-        self.processes[number].wait()
-
     def stop(self):
-        for number in self.processes:
-            self.kill(number)
+        for node in self.members:
+            node.kill()
 
 
 class OneNode(Nodes):

@@ -9,11 +9,12 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
+from harness import wait_until
 from PIL import Image
 from playwright.sync_api import sync_playwright
 from proxy import Proxy
 from rows import run
-from servers import ADMIN, KEY, Connection, OneNode, wait_until
+from servers import ADMIN, KEY, Connection, OneNode
 
 # Resolves to the milliseconds from the start of the navigation until the frame with the first file has been drawn.
 FIRST_SCREEN = """window.firstScreen ??= new Promise((resolve, reject) => {
@@ -37,8 +38,8 @@ class Console(OneNode):
 
     def start(self):
         super().start()
-        self.url = f"http://127.0.0.1:{self.ports[0]}"
-        wait_until(lambda: Connection(self.ports[0]).ask("PUT", "/-/buckets/files", ADMIN).status < 300)
+        self.url = self.members[0].url
+        wait_until("the bucket is created", lambda: Connection(self.ports[0]).ask("PUT", "/-/buckets/files", ADMIN).status < 300)
 
 
 @contextlib.contextmanager
@@ -136,11 +137,11 @@ def upload():
         proxy = Proxy(node.ports[0])
         page, start = open_bucket(browser, proxy.url), time.monotonic()
         page.locator("#files").set_input_files(video)
-        wait_until(lambda: proxy.bytes["up"] > size / 3)
+        wait_until("a third is sent", lambda: proxy.bytes["up"] > size / 3)
         proxy.cut()
-        wait_until(lambda: proxy.bytes["up"] > size * 2 / 3)
-        node.kill(0)
-        node.run(0)
+        wait_until("two thirds are sent", lambda: proxy.bytes["up"] > size * 2 / 3)
+        node.members[0].kill()
+        node.members[0].start()
         page.get_by_text("1 uploaded").first.wait_for()
         seconds = time.monotonic() - start
         stored = urllib.request.urlopen(urllib.request.Request(f"{node.url}/files/video.mp4", headers=ADMIN))

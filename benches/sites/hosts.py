@@ -4,7 +4,8 @@ import json
 import os
 import subprocess
 
-from servers import KEY, NAME, Nodes, Server, get, wait_until
+from harness import wait_until
+from servers import KEY, NAME, Nodes, Server, get
 
 
 def certify(folder):
@@ -31,25 +32,19 @@ class Site(Nodes):
         return ()
 
     def command(self, number, *words):
-        settings = {"GOSSIP_CDN_KEY": KEY, "GOSSIP_CDN_NODE": f"http://127.0.0.1:{self.ports[number]}"}
+        """Starts a command that the caller may kill."""
+        settings = {"GOSSIP_CDN_KEY": KEY, "GOSSIP_CDN_NODE": self.members[number].url}
         return subprocess.Popen([self.binary, *words], env=os.environ | settings, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-
-    def ask(self, *words):
-        """What a command prints."""
-        command = self.command(0, *words)
-        printed, said = command.communicate()
-        assert command.returncode == 0, said
-        return printed
 
     def publish(self, page):
         """Returns when all nodes serve that page."""
         (self.root / "index.html").write_text(page)
-        self.ask("publish", self.root, "site", "--domain", NAME)
-        wait_until(lambda: all(get(port, "/").data.decode() == page for port in self.ports))
+        self.members[0].output("publish", self.root, "site", "--domain", NAME)
+        wait_until("all nodes serve the page", lambda: all(get(port, "/").data.decode() == page for port in self.ports))
 
     def objects(self):
         """The size of each object in the site's bucket."""
-        pages = map(json.loads, self.ask("bucket", "ls", "-r", "--json", "site").splitlines())
+        pages = map(json.loads, self.members[0].output("bucket", "ls", "-r", "--json", "site").splitlines())
         return {found["key"]: found["size"] for page in pages for found in page["objects"]}
 
 

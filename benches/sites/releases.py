@@ -10,8 +10,9 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
+from harness import wait_until
 from hosts import Site
-from servers import ADMIN, Connection, get, wait_until
+from servers import ADMIN, Connection, get
 
 
 def churn():
@@ -65,9 +66,9 @@ def spread():
         times = []
         for page in map(str, range(30)):
             (site.root / "index.html").write_text(page)
-            site.ask("publish", site.root, "site")
+            site.members[0].output("publish", site.root, "site")
             start = time.monotonic()
-            wait_until(lambda: all(get(port, "/").data.decode() == page for port in site.ports))
+            wait_until("all nodes serve the page", lambda: all(get(port, "/").data.decode() == page for port in site.ports))
             times.append(time.monotonic() - start)
         print(f"  median {median(times):.3f} s, longest {max(times):.3f} s")
 

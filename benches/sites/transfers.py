@@ -12,8 +12,9 @@ import time
 from pathlib import Path
 from statistics import median
 
+from harness import peak_mib, wait_until
 from hosts import Peer, Site
-from servers import NAME, free_port, get, wait_until
+from servers import NAME, free_port, get
 
 
 def compressed():
@@ -31,7 +32,7 @@ def compressed():
         (site.root / "a.js").write_bytes(script)
         site.publish("")
         ask = lambda server: get(server.ports[0], "/a.js", **{"Accept-Encoding": "gzip, br"})
-        wait_until(lambda: ask(site).headers["Content-Encoding"] == "br")
+        wait_until("the file is compressed", lambda: ask(site).headers["Content-Encoding"] == "br")
         assert subprocess.check_output(["brotli", "-d"], input=ask(site).data) == script
         best = len(subprocess.check_output(["brotli", "-q", "11"], input=script))
         print(f"  {len(ask(site).data)} bytes, {len(ask(site).data) / best:.3f} of brotli's; nginx sends {len(ask(nginx).data)}")
@@ -110,15 +111,15 @@ def stalled():
     with Site(1) as site:
         (site.root / "large").write_bytes(os.urandom(32 << 20))
         site.publish("")
-        print(f"  at first {site.memory(0):.0f} MiB")
+        print(f"  at first {peak_mib(site.members[0].process):.0f} MiB")
         connection = Streams(site.ports[0])
         for turn in range(1, 51):
             for stream in connection.open("/large"):
                 connection.send(3, 0, stream, (8).to_bytes(4))
             if turn in (5, 50):
-                print(f"  {turn * 100} cancelled: at most {site.memory(0):.0f} MiB")
+                print(f"  {turn * 100} cancelled: at most {peak_mib(site.members[0].process):.0f} MiB")
         connections, start = [Streams(site.ports[0]) for _ in range(10)], time.monotonic()
         [connection.open("/large") for connection in connections]
         assert get(site.ports[0], "/").status == 200
         [connection.frames.read() for connection in connections]
-        print(f"  1,000 stalled on 10 connections: at most {site.memory(0):.0f} MiB, closed after {time.monotonic() - start:.0f} s")
+        print(f"  1,000 stalled on 10 connections: at most {peak_mib(site.members[0].process):.0f} MiB, closed after {time.monotonic() - start:.0f} s")
