@@ -16,6 +16,7 @@ import select
 import shutil
 import signal
 import subprocess
+import tempfile
 import time
 from pathlib import Path
 from typing import NamedTuple
@@ -221,3 +222,26 @@ class Node:
 
     def _key_variables(self):
         return dict(zip(["GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET"], self.root_key or ()))
+
+
+def start_open_network(binary, folder, count):
+    """Returns a bootstrap node, and a list of open nodes that find each other through it."""
+    bootstrap = Node(binary, folder / "bootstrap", log=folder / "bootstrap.log", role="bootstrap").start()
+    flags = "--bootstrap", bootstrap.url, "--log", "warn"
+    names = [f"node-{number + 1}" for number in range(count)]
+    return bootstrap, [Node(binary, folder / name, *flags, log=folder / f"{name}.log").start() for name in names]
+
+
+def temporary_folder():
+    """A folder that is removed when the script ends, after the nodes in it are killed."""
+    folder = Path(tempfile.mkdtemp())
+    atexit.register(shutil.rmtree, folder)
+    return folder
+
+
+def build(kind):
+    """Builds the node with cargo, and returns its path. `kind` is `debug` or `release`."""
+    repository = Path(__file__).resolve().parents[1]
+    flags = ["--release", "-p", "gossip-cdn"] if kind == "release" else []
+    subprocess.run(["cargo", "build", "--locked", *flags], cwd=repository, check=True)
+    return repository / os.environ.get("CARGO_TARGET_DIR", "target") / kind / "gossip-cdn"
