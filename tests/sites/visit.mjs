@@ -1,8 +1,8 @@
 // Publishes each project twice while a tab is open, and asks Lighthouse about the result.
+// Its arguments are the binary, the URL of a running node, and that node's root key.
 
 import assert from "node:assert/strict";
-import { execFileSync, execSync, spawn } from "node:child_process";
-import { once } from "node:events";
+import { execFileSync, execSync } from "node:child_process";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -13,12 +13,12 @@ import puppeteer from "puppeteer-core";
 import { projects } from "./projects.mjs";
 
 const AUDITS = ["uses-text-compression", "uses-http2", "uses-long-cache-ttl"];
-const [binary, secret] = [process.argv[2], "a-secret-for-this-test"];
-const env = { ...process.env, GOSSIP_CDN_ROOT_KEY: "root", GOSSIP_CDN_ROOT_SECRET: secret, NEXT_TELEMETRY_DISABLED: "1" };
+const [binary, node, key] = process.argv.slice(2);
+const env = { ...process.env, NEXT_TELEMETRY_DISABLED: "1" };
 // The guide's own example.
 const headers = readFileSync("sites.md", "utf8").match(/^# _headers\n[^`]+/m)[0];
 
-function publish(name, text, node) {
+function publish(name, text) {
   const { files, build, output } = projects[name];
   for (const [path, content] of Object.entries(files(text))) {
     mkdirSync(dirname(`${name}/${path}`), { recursive: true });
@@ -27,18 +27,18 @@ function publish(name, text, node) {
   execSync(build, { cwd: name, env });
   writeFileSync(`${name}/${output}/_headers`, headers);
   const flags = ["--domain", `${name}.localhost`, "--node", node];
-  execFileSync(binary, ["publish", `${name}/${output}`, name, ...flags], { env: { ...env, GOSSIP_CDN_KEY: `root:${secret}` } });
+  execFileSync(binary, ["publish", `${name}/${output}`, name, ...flags], { env: { ...env, GOSSIP_CDN_KEY: key } });
 }
 
-async function check(browser, name, node) {
+async function check(browser, name) {
   const { deep, isApplication, more = [] } = projects[name];
   const [site, tab, faults] = [`https://${name}.localhost:${new URL(node).port}`, await browser.newPage(), []];
   const shows = (text) => tab.waitForSelector(`h1::-p-text(${text})`);
   tab.on("pageerror", (error) => faults.push(error.message));
   tab.on("response", (answer) => answer.status() >= 400 && !answer.url().endsWith("/favicon.ico") && faults.push(answer.url()));
-  publish(name, "Old text", node);
+  publish(name, "Old text");
   await tab.goto(site, { waitUntil: "networkidle0" });
-  publish(name, "New text", node);
+  publish(name, "New text");
   await tab.locator(`a[href$="${deep.slice(1)}"]:not(nav a, .navbar a)`).click();
   // An application stays on its release, and loads a file that only that one has.
   await shows(isApplication ? "Old text" : "New text");
@@ -55,12 +55,7 @@ async function check(browser, name, node) {
   console.log(`${name}: ok`);
 }
 
-execSync("openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out certificate.pem", { stdio: "ignore" });
-const flags = "node --no-bootstrap --listen 127.0.0.1:0 --data data --log error --tls-cert certificate.pem --tls-key key.pem";
-const node = spawn(binary, flags.split(" "), { env, stdio: ["ignore", "pipe", "inherit"] });
-process.on("exit", () => node.kill("SIGKILL"));
-const port = String(await once(node.stdout, "data")).match(/127\.0\.0\.1:(\d+)/)[1];
 const browser = await puppeteer.launch({ executablePath: "/usr/bin/chromium", args: ["--no-sandbox", "--ignore-certificate-errors"] });
-for (const name of Object.keys(projects)) await check(browser, name, `http://127.0.0.1:${port}`);
+for (const name of Object.keys(projects)) await check(browser, name);
 await browser.close();
 process.exit();
