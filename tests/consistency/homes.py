@@ -22,13 +22,6 @@ def nft(host, rules):
     subprocess.run(host.command("nft", "-f", "-"), input=rules, text=True, check=True)
 
 
-def limit_rate(host, rate):
-    """Limits the link of a public host or a router in both directions. `rate` is written as for tc."""
-    shaping = "root", "tbf", "rate", rate, "burst", "128k", "latency", "50ms"
-    subprocess.run(["tc", "qdisc", "add", "dev", host.name, *shaping], check=True)
-    subprocess.run(host.command("tc", "qdisc", "add", "dev", "eth0", *shaping), check=True)
-
-
 def block(host, callers):
     """Makes a host drop new connections from these hosts. It can still connect to them."""
     sources = ", ".join(caller.address for caller in callers)

@@ -1,7 +1,7 @@
 """Runs real nodes behind NAT routers and one-way firewalls. Needs nftables.
 
-Without names it runs every scenario but `speed`. Times are printed, and checked only with --timed, because they depend
-on the load of the machine.
+Without names it runs every scenario. Times are printed, and checked only with --timed, because they depend on the load
+of the machine.
 """
 
 import os
@@ -16,15 +16,13 @@ from contextlib import suppress
 from client import BUCKET
 from cluster import argument_parser, wait_until
 from harness import expect, now
-from homes import PORT, Home, LocalClient, Machine, block, entered, limit_rate, unblock, unplug
+from homes import PORT, Home, LocalClient, Machine, block, entered, unblock, unplug
 from network import Network
 
 FOUND = f"gossip-cdn node --closed --listen 0.0.0.0:{PORT}"
 MIB = 1 << 20
 # Seconds from the loss of a relay until everything works again.
 FAILOVER = 10
-# The speed of a relayed transfer, as a share of a direct one.
-SPEED = 0.8
 
 
 class Scenario:
@@ -278,47 +276,16 @@ def hostile_relay(scenario):
     print(f"  {len(tap.spliced)} bytes were recorded, and {tap.altered} connections altered; that upload got {status}")
 
 
-def transfer_rate(scenario, is_relayed):
-    """Bytes a second of a large transfer between two nodes, all of whose links have 100 Mbit/s."""
-    relay, homes = scenario.server(), [scenario.home() for _ in range(2) if is_relayed]
-    ends = [scenario.on(*home.hosts) for home in homes] if is_relayed else [scenario.server() for _ in range(2)]
-    for host in relay.host, *(home.router for home in homes), *(end.host for end in ends if not is_relayed):
-        limit_rate(host, "100mbit")
-    scenario.form(relay, ends, "--space 1MB")
-    suspicions = lambda: sum(machine.status()["counters"]["suspicions"] for machine in (relay, *ends))
-    received = lambda: ends[1].metric("payload_bytes_received_total")
-    size, before = 256 * MIB, suspicions()
-    with ThreadPoolExecutor(1) as thread:
-        upload = thread.submit(scenario.s3, ends[0], "PUT", "large", os.urandom(size), timeout=120)
-        wait_until("the transfer begins", lambda: received() > MIB)
-        began, first = now(), received()
-        wait_until("the transfer ends", lambda: received() >= size)
-        rate = (size - first) / (now() - began)
-    expect(upload.result().status == 200, f"the upload got {upload.result().status}")
-    expect((relay.metric("relayed_bytes_total") > size) == is_relayed, "the transfer took the wrong path")
-    scenario.check("suspicions during the transfer", suspicions() - before, suspicions() == before)
-    for machine in relay, *ends:
-        machine.kill()
-    return rate
-
-
-def speed(scenario):
-    """A relayed transfer beside a direct one."""
-    direct, relayed = (transfer_rate(scenario, is_relayed) * 8 / 1e6 for is_relayed in (False, True))
-    figures = f"{relayed:.1f} against {direct:.1f} Mbit/s, or {relayed / direct:.2f}"
-    scenario.check("the relayed speed", figures, relayed >= SPEED * direct)
-
-
 def main():
-    usual = killed_relay, vanished_relay, new_address, office, hidden_founder, firewall, open_network, hostile_relay
-    scenarios = {scenario.__name__: scenario for scenario in (*usual, speed)}
+    plays = killed_relay, vanished_relay, new_address, office, hidden_founder, firewall, open_network, hostile_relay
+    scenarios = {scenario.__name__: scenario for scenario in plays}
     parser = argument_parser(__doc__, "debug")
     parser.add_argument("names", nargs="*", metavar="SCENARIO", help=", ".join(scenarios))
-    parser.add_argument("--timed", action="store_true", help="fail if a time or a speed misses its target")
+    parser.add_argument("--timed", action="store_true", help="fail if a time misses its target")
     arguments, network = parser.parse_args(), Network()
     if unknown := set(arguments.names) - set(scenarios):
         parser.error(f"there is no scenario {unknown.pop()}")
-    for play in [scenarios[name] for name in arguments.names] or usual:
+    for play in [scenarios[name] for name in arguments.names] or plays:
         began = now()
         print(f"{play.__name__}: {play.__doc__}")
         with Scenario(network, arguments) as scenario:

@@ -18,7 +18,7 @@ from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
-# The root key. It has the form that Garage demands, which `figures.py` compares with.
+# The root key. It has the form that Garage demands, which `benches/s3` compares with.
 KEY, SECRET = "GK" + "1" * 24, "2" * 64
 MIB = 1 << 20
 
