@@ -4,7 +4,7 @@ It needs only the standard library. A suite's `run` script puts this folder on t
 
 1. A node has only the environment variables that it is given, so a key in the caller's shell cannot lock it.
 2. A node keeps its address when it is started again.
-3. No node outlives the script.
+3. Nodes that still run are killed when the script exits.
 """
 
 import atexit
@@ -233,7 +233,11 @@ def start_open_network(binary, folder, count):
 
 
 def temporary_folder():
-    """A folder that is removed when the script ends, after the nodes in it are killed."""
+    """A folder that is removed when the script ends, after the nodes in it are killed.
+
+    From now on SIGTERM ends the script as Ctrl-C does, because Python would otherwise exit without cleaning up.
+    """
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp())
     atexit.register(shutil.rmtree, folder)
     return folder
