@@ -7,6 +7,7 @@
 //! 2. Otherwise the stricter value of each setting applies.
 //! 3. Provisional settings give way to any others, because nobody has chosen them. Only the first bucket of a name has
 //!    provisional settings, so an old public version never opens a later bucket.
+//! 4. The bucket that was created last gives the incarnation, so a late change to a removed bucket revives no link.
 
 pub mod access;
 mod config;
@@ -56,13 +57,20 @@ impl BucketSettings {
     pub fn of(record: &Record) -> Option<Self> {
         record.winner()?.content.bucket()?;
         let live = || record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.bucket()?)));
-        let (written, first) = live().min_by_key(|(_, settings)| settings.is_provisional)?;
-        let mut settings = Self { created: Some(first.created.unwrap_or(written)), ..first.clone() };
+        let (_, first) = live().min_by_key(|(_, settings)| settings.is_provisional)?;
+        let rivals = live().filter(|(_, settings)| settings.is_provisional == first.is_provisional);
+        let (created, incarnation) = rivals.map(|(written, settings)| (settings.created_by(written), settings.incarnation)).max()?;
+        let mut settings = Self { created: Some(created), incarnation, ..first.clone() };
         for (_, other) in live().filter(|(_, other)| !other.is_provisional).skip(1) {
             settings.config = settings.config.restricted_by(&other.config);
         }
         settings.config.is_eventual = Self::is_eventual(record);
         Some(settings)
+    }
+
+    /// When the bucket was created, if these settings were written at that time.
+    fn created_by(&self, written: WallTime) -> WallTime {
+        self.created.map_or(written, |created| created.min(written))
     }
 
     /// Whether a record makes its bucket eventual. Among concurrent versions, strong wins even if it is provisional.
@@ -125,6 +133,19 @@ mod tests {
         let later = resolved(&[Some(&bucket(1, true)), Some(&bucket(2, false))]).unwrap();
         assert_eq!(later.incarnation, Incarnation(2));
         assert!(!later.config.is_public(""));
+    }
+
+    #[test]
+    fn a_late_change_to_a_removed_bucket_does_not_bring_its_incarnation_back() {
+        let changed = BucketSettings { created: Some(WallTime(0)), ..bucket(2, true) };
+        let expected = BucketSettings { created: Some(WallTime(1)), ..bucket(1, false) };
+        assert_eq!(resolved(&[Some(&bucket(1, false)), Some(&changed)]), Some(expected));
+    }
+
+    #[test]
+    fn a_bucket_is_not_created_after_its_settings_were_written() {
+        let settings = BucketSettings { created: Some(WallTime(u64::MAX)), ..bucket(1, false) };
+        assert_eq!(resolved(&[Some(&settings)]).unwrap().created, Some(WallTime(1)));
     }
 
     #[test]
