@@ -253,9 +253,10 @@ impl Call {
     }
 }
 
-/// A time in whole seconds, so that lists and headers agree.
+/// A time in whole seconds, so that lists and headers agree. The formats of dates end with the year 9999.
 fn seconds(time: WallTime) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs(time.0 / 1000)
+    const LAST_SECOND: u64 = 253_402_300_799;
+    SystemTime::UNIX_EPOCH + Duration::from_secs((time.0 / 1000).min(LAST_SECOND))
 }
 
 fn wall_time(time: &Timestamp) -> Result<WallTime, ApiError> {
@@ -270,4 +271,15 @@ fn wall_time(time: &Timestamp) -> Result<WallTime, ApiError> {
 
 fn timestamp(time: WallTime) -> Option<Timestamp> {
     Some(seconds(time).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_time_in_a_record_can_be_shown_as_a_date() {
+        assert_eq!(httpdate::fmt_http_date(seconds(WallTime(u64::MAX))), "Fri, 31 Dec 9999 23:59:59 GMT");
+        assert!(timestamp(WallTime(u64::MAX)).is_some());
+    }
 }

@@ -1,12 +1,12 @@
 //! Implements versioning and object lock: their settings, retentions, legal holds, and the headers about a version.
 
+use gossip_cdn_protocol::Stamp;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockMode, LockSettings, Period, Retention};
-use gossip_cdn_protocol::{Stamp, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
@@ -22,8 +22,6 @@ use super::{Answer, Call, seconds, wall_time};
 
 /// The longest default retention, in years, as in S3.
 const MAX_YEARS: u16 = 100;
-/// The last time that an HTTP date can express: the end of the year 9999.
-const LAST_DATE: WallTime = WallTime(253_402_300_799_000);
 
 /// Parses the version id of a request, and checks that its key can name an object. The empty key holds the settings,
 /// and a key with a zero byte could name an archived version.
@@ -60,7 +58,7 @@ impl Call {
         if !object.is_archived
             && let Some((due, rule)) = config.lifecycle.expiry(&object.key, size, &object.tags, Standing::Current(written.wall()))
         {
-            let (date, id) = (httpdate::fmt_http_date(seconds(due.min(LAST_DATE))), utf8_percent_encode(&rule.id, CONTROLS));
+            let (date, id) = (httpdate::fmt_http_date(seconds(due)), utf8_percent_encode(&rule.id, CONTROLS));
             self.set_header("x-amz-expiration", format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""));
         }
         if self.service.settings.encrypted_disks {
