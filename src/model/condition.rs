@@ -163,8 +163,9 @@ impl Precondition {
             Self::Clock(clock) => *clock == record.join(),
             Self::HasVersion(version) => return record.version(*version).map(drop).ok_or(Rejection::NoSuchVersion),
             Self::AbsentOrSame => {
-                let new = content.payload().map(without_attempt);
-                let is_same = |held: &Content| held.is_tombstone() || new.is_some() && held.payload().map(without_attempt) == new;
+                let is_same = |held: &Content| {
+                    held.is_tombstone() || held.payload().zip(content.payload()).is_some_and(|(held, new)| is_repeat(held, new))
+                };
                 return if record.versions().iter().all(|version| is_same(&version.content)) { Ok(()) } else { Err(Rejection::Exists) };
             }
             // The record does not tell: see `Condition::empty_bucket` and `Condition::fits_bucket`.
@@ -172,6 +173,16 @@ impl Precondition {
         };
         if holds { Ok(()) } else { Err(Rejection::Unexpected(record.winning_hash())) }
     }
+}
+
+/// Whether a new payload repeats the one that is held. A later attempt expires later, but never sooner.
+fn is_repeat(held: &Payload, new: &Payload) -> bool {
+    let expiry = |payload: &Payload| if let PayloadKind::Blob(blob) = &payload.kind { blob.expires } else { None };
+    let keeps_expiry = match (expiry(held), expiry(new)) {
+        (Some(held), Some(new)) => held <= new,
+        (held, new) => held == new,
+    };
+    keeps_expiry && without_attempt(held) == without_attempt(new)
 }
 
 /// Removes what differs between the attempts of a client: the multipart upload, the version id and the time of expiry.
@@ -281,6 +292,7 @@ mod tests {
     use crate::owner::OwnerId;
     use crate::stamp::Stamp;
     use crate::time::WallTime;
+    use crate::version::Blob;
 
     /// The second in which the versions are written.
     const SECOND: u64 = 100;
@@ -364,6 +376,17 @@ mod tests {
         for content in [object(Some("one"), 1), payload(2), Content::Tombstone] {
             assert_eq!(create(&first, content), Err(Rejection::Exists));
         }
+    }
+
+    #[test]
+    fn a_write_that_may_only_create_neither_hastens_nor_cancels_an_expiry() {
+        let expiring = |at: Option<u64>| {
+            let kind = PayloadKind::Blob(Blob { expires: at.map(WallTime), ..Blob::default() });
+            Content::Payload(Payload { kind, ..payload(1).payload().unwrap().clone() })
+        };
+        let repeats = |(held, new)| judge(Precondition::AbsentOrSame, &over(&Record::default(), expiring(held)), &expiring(new)).is_ok();
+        assert_eq!([(None, None), (Some(5), Some(5)), (Some(5), Some(6))].map(repeats), [true; 3]);
+        assert_eq!([(None, Some(5)), (Some(5), Some(4)), (Some(5), None)].map(repeats), [false; 3]);
     }
 
     #[test]
