@@ -147,7 +147,7 @@ impl BucketConfig {
             max_objects: self.max_objects.into_iter().chain(other.max_objects).min(),
             is_eventual: self.is_eventual && other.is_eventual,
             versioning: self.versioning.max(other.versioning),
-            lock: self.lock.or(other.lock),
+            lock: self.lock.into_iter().chain(other.lock).max_by_key(LockSettings::strictness),
             max_retention_days: self.max_retention_days.into_iter().chain(other.max_retention_days).min(),
             lifecycle: self.lifecycle,
             wants_encryption: self.wants_encryption || other.wants_encryption,
@@ -201,5 +201,24 @@ mod tests {
     fn a_public_prefix_opens_only_the_keys_under_it() {
         let config = public("img/");
         assert_eq!(["img/a", "img/", "img", "", "a/img/"].map(|key| config.is_public(key)), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn the_stricter_of_two_concurrent_default_retentions_applies() {
+        use crate::object::lock::{DefaultRetention, LockMode, Period};
+
+        let locked = |default_retention| BucketConfig { lock: Some(LockSettings { default_retention }), ..BucketConfig::default() };
+        let retaining = |mode, period| locked(Some(DefaultRetention { mode, period }));
+        let ascending = [
+            BucketConfig::default(),
+            locked(None),
+            retaining(LockMode::Governance, Period::Years(9)),
+            retaining(LockMode::Compliance, Period::Years(1)),
+            retaining(LockMode::Compliance, Period::Days(400)),
+        ];
+        for [weaker, stricter] in ascending.array_windows() {
+            assert_eq!(&weaker.clone().restricted_by(stricter), stricter);
+            assert_eq!(&stricter.clone().restricted_by(weaker), stricter);
+        }
     }
 }

@@ -105,6 +105,11 @@ impl Period {
 }
 
 impl LockSettings {
+    /// Ranks settings by their default retention: first by its mode, and then by its length.
+    pub(crate) fn strictness(&self) -> Option<(LockMode, u64)> {
+        self.default_retention.map(|retention| (retention.mode, retention.period.days()))
+    }
+
     /// The default retention of a version that is written at that time.
     pub fn retention(self, written: WallTime) -> Option<Retention> {
         let DefaultRetention { mode, period } = self.default_retention?;
