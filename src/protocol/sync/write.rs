@@ -71,5 +71,27 @@ pub(crate) fn new_version(
     clock.include(origin, stamp);
     let mut version = Version::new(stamp, origin, content, clock);
     version.compare_seconds(before.versions());
+    let incarnation = |version: &Version| version.content.bucket().map(|settings| settings.incarnation);
+    if let Some(changed) = before.winner().filter(|winner| incarnation(winner).is_some() && incarnation(winner) == incarnation(&version)) {
+        // A change of a bucket's settings keeps those of later releases.
+        version.more.clone_from(&changed.more);
+    }
     if version_size(&version) + HEADROOM > MAX_BYTES { Err(Rejection::HistoryTooLong) } else { Ok(version) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::bucket::{BucketConfig, BucketSettings, Incarnation};
+    use crate::model::fixture::{node, write};
+
+    #[test]
+    fn the_fields_of_later_releases_stay_with_a_bucket_but_not_with_its_successor() {
+        let bucket = |number| Content::Bucket(BucketSettings::new("app", Incarnation(number), BucketConfig::default()).into());
+        let mut first = write(&Record::default(), node(1), 1, bucket(1));
+        first.more.insert("colour".into(), "green".into());
+        let before = Record::from(vec![first]);
+        let kept = |content| new_version(&mut HybridClock::default(), Now::default(), content, &before, node(1)).unwrap().more.len();
+        assert_eq!([bucket(1), bucket(2), Content::Tombstone].map(kept), [1, 0, 0]);
+    }
 }

@@ -99,7 +99,7 @@ impl<S: Store> Versions<'_, '_, S> {
             Action::Annotate { version, .. } => {
                 let (blob, version) = self.find(version)?;
                 check(&vec![version.clone()].into())?;
-                self.write(blob, Content::Payload(edit.annotated(&version)?)).map(drop)
+                self.rewrite(blob, &version, Content::Payload(edit.annotated(&version)?))
             }
         }
     }
@@ -120,10 +120,11 @@ impl<S: Store> Versions<'_, '_, S> {
         self.made.insert(key, version);
 
         if let Some(current) = self.current().filter(|_| !is_planted(Bug::VersionNotArchived)) {
-            self.archive(with_object(&current, |object| {
+            let archived = with_object(&current, |object| {
                 object.written = Some(current.written());
                 object.is_archived = true;
-            }))?;
+            });
+            self.rewrite(self.archive_of(&archived), &current, archived)?;
         }
         if !has_id && let Some(null) = self.archived(self.id_of(ObjectVersionId::Null))? {
             check_unlocked(&null, Clearance::default())?;
@@ -131,7 +132,8 @@ impl<S: Store> Versions<'_, '_, S> {
         }
         if payload.is_none() {
             let marker = DeleteMarker { bucket: self.bucket.to_owned(), key: self.key.to_owned(), written, has_id };
-            self.archive(Content::DeleteMarker(marker.into()))?;
+            let marker = Content::DeleteMarker(marker.into());
+            self.write(self.archive_of(&marker), marker)?;
         }
         Ok(())
     }
@@ -140,13 +142,13 @@ impl<S: Store> Versions<'_, '_, S> {
         check_unlocked(version, clearance)?;
         let key = self.request.id.blob;
         if self.config.versioning.is_some() {
-            self.write(self.id_of(version.content.version_id().unwrap_or(ObjectVersionId::Null)), Content::Tombstone)?;
+            self.write(self.archive_of(&version.content), Content::Tombstone)?;
         }
         if blob != key && self.current().is_some() {
             return Ok(());
         }
         if let Some(next) = self.newest_archived()?.filter(|next| !next.content.is_marker()) {
-            self.write(key, with_object(&next, |object| object.is_archived = false))?;
+            self.rewrite(key, &next, with_object(&next, |object| object.is_archived = false))?;
         } else if blob == key {
             self.write(key, Content::Tombstone)?;
         }
@@ -196,8 +198,16 @@ impl<S: Store> Versions<'_, '_, S> {
         }
     }
 
-    fn archive(&mut self, content: Content) -> Result<(), Stop> {
-        self.write(self.id_of(content.version_id().unwrap_or(ObjectVersionId::Null)), content).map(drop)
+    /// The GUID under which that content is archived.
+    fn archive_of(&self, content: &Content) -> BlobId {
+        self.id_of(content.version_id().unwrap_or(ObjectVersionId::Null))
+    }
+
+    /// Writes the changed content of `source`, which keeps the fields of later releases.
+    fn rewrite(&mut self, blob: BlobId, source: &Version, content: Content) -> Result<(), Stop> {
+        let version = self.write(blob, content)?;
+        self.made.insert(blob, Version { more: source.more.clone(), ..version });
+        Ok(())
     }
 
     /// Makes the next version of a record. It replaces one that this request has made before.
