@@ -417,6 +417,8 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
 /// Describes a written blob. A private blob outside buckets gets a shared link, so that a browser can open it.
 fn describe(request: &HttpRequest, service: &Service, origin: &str, written: &Written, query: &UploadQuery) -> Result<BlobResponse, Error> {
     let mut described = BlobResponse::new(origin, written.blob, written.version, written.payload.as_ref(), (service.wall)());
+    // The restored settings of a bucket have no payload either.
+    described.deleted = false;
     described.copies = query.copies.map(|_| written.copies);
     let is_private = service.settings.is_locked
         && written.payload.as_ref().is_some_and(|payload| payload.object().is_none() && !payload.is_public_blob());
