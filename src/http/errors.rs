@@ -2,8 +2,6 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::io::ForgetError;
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_schema::links::is_payload;
 use gossip_cdn_server::body::{Body, GivenUp};
@@ -76,24 +74,4 @@ pub(crate) fn refuse_upload(request: &HttpRequest, error: Error, body: Body) -> 
 /// The name at the end of a link is not the blob's file name.
 pub(crate) fn other_name() -> Error {
     Error::NotFound("other-name", "The file name at the end of the link does not match the blob. Remove the name from the link.".to_owned())
-}
-
-pub(crate) fn unknown_member(id: NodeId) -> Error {
-    Error::NotFound("unknown-member", format!("This node does not know any member with the id {id}; see /members for the known members."))
-}
-
-/// Why a member was not forgotten or expelled.
-pub(crate) fn of_removal(error: ForgetError, id: NodeId) -> Error {
-    match error {
-        ForgetError::Unknown => unknown_member(id),
-        ForgetError::Myself => {
-            Error::Conflict("itself", "A node cannot forget or expel itself; stop it, and send the request to another node.".to_owned())
-        }
-        ForgetError::Live => Error::Conflict(
-            "live-member",
-            format!("The member {id} may still be alive; stop it, wait until /members shows it as dead or left, and then forget it."),
-        ),
-        ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time. Ask the founder instead."),
-        ForgetError::Store(error) => Error::Store(error),
-    }
 }

@@ -176,6 +176,13 @@ pub struct PlacementStatus {
     pub is_sweeping: bool,
 }
 
+impl PlacementStatus {
+    /// The zone of a node that takes part in placement.
+    pub fn zone_of(&self, id: NodeId) -> Option<&str> {
+        self.candidates.iter().find(|candidate| candidate.id == id)?.offer.zone.as_deref()
+    }
+}
+
 /// On how many nodes some payloads are kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CopyCounts {

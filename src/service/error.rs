@@ -30,6 +30,13 @@ pub enum Error {
     Invalid(&'static str, String),
     /// The object's bucket name, key or headers are not valid.
     Object(ObjectError),
+    /// The server to which this node was introduced is no node.
+    NoNode {
+        /// Its base URL.
+        address: String,
+        /// What is wrong with its response. Only the log gets this.
+        cause: String,
+    },
     /// The blob was never written, as far as this node knows.
     UnknownBlob,
     /// The path leads to nothing that this node shows.
@@ -196,6 +203,7 @@ impl Error {
         match self {
             Self::Invalid(code, why) => (K::Invalid, *code, why.clone()),
             Self::Object(why) => (K::InvalidObject(*why), "bad-object", format!("Nothing was written: {why}.")),
+            Self::NoNode { address, .. } => (K::Invalid, "no-node", format!("The server at {address} is not a Gossip CDN node.")),
             Self::UnknownBlob => (K::NotFound, "unknown-blob", "No blob with that id was found on this node.".into()),
             Self::UnknownPath => (K::NotFound, "not-found", "There is nothing at this path.".into()),
             Self::UnknownBucket => (K::UnknownBucket, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into()),
@@ -263,7 +271,7 @@ impl Error {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a new error has no private details unless it is listed here")]
     pub fn cause(&self) -> Option<&dyn fmt::Display> {
         match self {
-            Self::BodyCut(cause) | Self::Internal(cause) => Some(cause),
+            Self::BodyCut(cause) | Self::Internal(cause) | Self::NoNode { cause, .. } => Some(cause),
             Self::Store(cause) => Some(cause),
             Self::Disk(cause) => Some(cause),
             _ => None,

@@ -15,11 +15,13 @@
 //! | [`sites`] | the host names of buckets, and their releases and rules |
 //! | [`messages`] | sending, listing and following messages |
 //! | [`pools`] | the limited resources that clients share |
+//! | [`admin`] | what operators see and change: the status, members, invitations |
 //! | [`network`] | queries about other nodes, replication and capacity; recovery from a lost majority |
 //! | [`health`], [`salvage`] | whether the files of the network have their copies; older versions of lost ones |
 //! | [`readiness`], [`shutdown`] | whether a node is fit to serve; what it waits for before it stops |
 //! | [`backup`] | a consistent copy of the running node |
 
+pub mod admin;
 pub mod auth;
 pub mod backup;
 pub mod barriers;
@@ -33,7 +35,6 @@ pub mod messages;
 pub mod multipart;
 pub mod network;
 pub mod objects;
-mod owner_key;
 pub mod pools;
 pub mod prefetch;
 pub mod quota;

@@ -7,13 +7,11 @@ use std::sync::atomic::AtomicU64;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use gossip_cdn_protocol::io::MemberView;
-use gossip_cdn_protocol::{BlobId, MemberState, WallTime};
+use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::health::{CheckedFile, HealthReport, Safety};
-use gossip_cdn_service::network::is_answering;
 use gossip_cdn_service::{Error, Service};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -116,14 +114,8 @@ pub(crate) async fn at_risk(
         blobs.extend(page.files.into_iter().map(describe));
         next = page.next;
     }
-    let absent = absent(&service.driver.members().await?);
+    let absent = service.absent_members().await?.iter().map(ToString::to_string).collect();
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage { blobs, absent, unanswered, next: next.map(|blob| blob.to_string()) }))
-}
-
-/// The ids of the members that may come back with a copy.
-fn absent(members: &[MemberView]) -> Vec<String> {
-    let may_return = |view: &&MemberView| view.member.state != MemberState::Forgotten && !is_answering(view);
-    members.iter().filter(may_return).map(|view| view.member.id.to_string()).collect()
 }
 
 /// Adds the last count to the metrics. Until there is one, they are absent.

@@ -30,7 +30,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::State;
-use crate::admin::members::zone_of;
 use crate::admin::{readiness, status};
 use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;
@@ -72,7 +71,8 @@ fn identity(registry: &mut Registry, service: &Service, state: &State, id: NodeI
     let info = |labels| Samples::Gauges([(labels, 1)].into());
     let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("protocol", wire::VERSION.to_string())];
     registry.register("build_info", "Always 1; the labels show the software version and the protocol version", info(build));
-    let node = vec![("id", id.to_string()), ("name", service.settings.name.clone()), ("zone", zone_of(placement, id).unwrap_or_default())];
+    let zone = placement.zone_of(id).unwrap_or_default().to_owned();
+    let node = vec![("id", id.to_string()), ("name", service.settings.name.clone()), ("zone", zone)];
     registry.register("node_info", "Always 1; the labels show the id, the name and the zone of this node", info(node));
     if let Some(expiry) = (state.certificate_expiry)() {
         let help = "Unix time at which the TLS certificate for clients expires; 0 until one has been obtained";

@@ -72,6 +72,6 @@ fn shown(view: &io::MemberView, said: Option<&Said>, now: WallTime) -> NodeView 
 }
 
 /// The time that lies `ago` before `now`.
-pub(crate) fn before(now: WallTime, ago: std::time::Duration) -> WallTime {
+fn before(now: WallTime, ago: std::time::Duration) -> WallTime {
     WallTime(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
 }

@@ -50,10 +50,7 @@ pub(crate) async fn change_placement(
         (false, Some(draining)) => LayoutChange::Drain(draining),
         _ => return Err(Error::Invalid("bad-query", "Specify `copies`, `away` or both, or specify `drain` alone.".to_owned()).into()),
     };
-    if query.drain == Some(true) {
-        service.check_drain_keeps_owner_key().await?;
-    }
-    service.driver.change_layout(change).await?;
+    service.change_layout(change).await?;
     Ok(answer(&service).await?)
 }
 

@@ -7,7 +7,7 @@ use crate::{Error, Service};
 
 impl Service {
     /// Refuses to drain this node if it has the owner key, has never exported it, and no other node that stays has it.
-    pub async fn check_drain_keeps_owner_key(&self) -> Result<(), Error> {
+    pub(super) async fn check_drain_keeps_owner_key(&self) -> Result<(), Error> {
         let is_needed = self.driver.look(|node, _| {
             let candidates = node.placement().candidates;
             let is_drained = |id| candidates.iter().any(|candidate| candidate.id == id && candidate.offer.draining);
@@ -25,7 +25,7 @@ impl Service {
     }
 
     /// Refuses to forget a member if no other one has the owner key. Only that member knows whether the key was exported.
-    pub async fn check_forget_keeps_owner_key(&self, id: NodeId) -> Result<(), Error> {
+    pub(super) async fn check_forget_keeps_owner_key(&self, id: NodeId) -> Result<(), Error> {
         let is_only_holder = self
             .driver
             .look(move |node, _| !node.membership().me().has_owner_key() && other_holders(node).map(|member| member.id).eq([id]));

@@ -1,0 +1,23 @@
+//! What operators see and change. The caller has checked that the client has the right to do so.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `members` | listing, introducing, forgetting and draining members |
+//! | `invitations` | who belongs to a closed network: invitations, expulsions, the backup of the owner key |
+//! | `owner_key` | the checks that keep the owner key in the network |
+
+mod invitations;
+mod members;
+mod owner_key;
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::WallTime;
+
+pub use self::invitations::InvitationRequest;
+pub use self::members::Introduced;
+
+/// The time that lies `ago` before `now`.
+fn before(now: WallTime, ago: Duration) -> WallTime {
+    WallTime(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
+}

@@ -1,0 +1,118 @@
+//! Lists the members, connects to a new one, and retires one by draining or forgetting it.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::io::{CallError, ForgetError, MemberView};
+use gossip_cdn_protocol::model::admission;
+use gossip_cdn_protocol::model::layout::LayoutChange;
+use gossip_cdn_protocol::model::member::is_base_url;
+use gossip_cdn_protocol::{MemberState, NodeId};
+use gossip_cdn_schema::members::MemberResponse;
+use gossip_cdn_schema::time::rfc3339;
+
+use super::before;
+use crate::network::is_answering;
+use crate::{Error, Service};
+
+/// What has become of an introduction to another node.
+#[derive(Debug)]
+pub enum Introduced {
+    /// The other node has responded, and is a member now.
+    Member(Box<MemberResponse>),
+    /// Nobody has responded at that address yet. This node keeps trying.
+    Pending(String),
+}
+
+impl Service {
+    /// The members that this node knows, itself included.
+    pub async fn members(&self) -> Result<Vec<MemberResponse>, Error> {
+        self.describe_members(&self.driver.members().await?).await
+    }
+
+    /// The members that do not answer, but may come back with their copies.
+    pub async fn absent_members(&self) -> Result<Vec<NodeId>, Error> {
+        let may_return = |view: &&MemberView| view.member.state != MemberState::Forgotten && !is_answering(view);
+        Ok(self.driver.members().await?.iter().filter(may_return).map(|view| view.member.id).collect())
+    }
+
+    /// Connects this node to the node with that base URL, which may end in a slash.
+    pub async fn introduce(&self, address: &str) -> Result<Introduced, Error> {
+        let address = address.strip_suffix('/').unwrap_or(address).to_owned();
+        if !is_base_url(&address) {
+            let detail = "`address` must be a base URL with a scheme, host and port, such as http://127.0.0.1:7702.";
+            return Err(Error::Invalid("bad-address", detail.to_owned()));
+        }
+        match self.driver.introduce(address.clone()).await? {
+            Ok(member) => {
+                let view = MemberView { member, is_self: false, last_heard: Some(Duration::ZERO) };
+                Ok(Introduced::Member(Box::new(self.describe_members(&[view]).await?.remove(0))))
+            }
+            Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => Ok(Introduced::Pending(address)),
+            Err(CallError::Refused(why)) => Err(Error::Conflict("other-cluster", format!("Cannot connect to the other node: {why}."))),
+            Err(CallError::Incompatible(why)) => Err(Error::Conflict("other-release", format!("Cannot connect to the other node: {why}."))),
+            Err(CallError::Malformed(cause)) => Err(Error::NoNode { address, cause }),
+        }
+    }
+
+    /// Removes a member that is dead or has left. Refuses if no other member has the owner key, unless the operator gives
+    /// that key up.
+    pub async fn forget(&self, id: NodeId, gives_up_owner_key: bool) -> Result<(), Error> {
+        if !gives_up_owner_key {
+            self.check_forget_keeps_owner_key(id).await?;
+        }
+        self.driver.forget(id).await?.map_err(|error| of_removal(error, id))?;
+        Ok(())
+    }
+
+    /// Changes the replication settings of the network, or drains this node. Refuses a drain that would lose the owner key.
+    pub async fn change_layout(&self, change: LayoutChange) -> Result<(), Error> {
+        if matches!(change, LayoutChange::Drain(true)) {
+            self.check_drain_keeps_owner_key().await?;
+        }
+        Ok(self.driver.change_layout(change).await?)
+    }
+
+    /// One description for each view, in the same order.
+    async fn describe_members(&self, views: &[MemberView]) -> Result<Vec<MemberResponse>, Error> {
+        let voters = self.driver.status().await?.history.epoch.voters;
+        let placement = self.driver.placement().await?;
+        let overbooked = admission::overbooked(views.iter().map(|view| &view.member));
+        let now = (self.wall)();
+        let describe = |MemberView { member, is_self, last_heard }: &MemberView| MemberResponse {
+            id: member.id.to_string(),
+            address: member.address.clone(),
+            relays: member.relays().iter().map(ToString::to_string).collect(),
+            owner: member.owner_name().map(str::to_owned),
+            owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
+            overbooked: overbooked.contains(&member.id),
+            has_owner_key: member.has_owner_key(),
+            state: member.into(),
+            incarnation: member.incarnation,
+            zone: placement.zone_of(member.id).map(str::to_owned),
+            voter: voters.contains(&member.id),
+            last_seen: is_self.then_some(Duration::ZERO).or(*last_heard).map(|ago| rfc3339(before(now, ago))),
+            is_self: *is_self,
+        };
+        Ok(views.iter().map(describe).collect())
+    }
+}
+
+pub(super) fn unknown_member(id: NodeId) -> Error {
+    Error::NotFound("unknown-member", format!("This node does not know any member with the id {id}; see /members for the known members."))
+}
+
+/// Why a member was not forgotten or expelled.
+pub(super) fn of_removal(error: ForgetError, id: NodeId) -> Error {
+    match error {
+        ForgetError::Unknown => unknown_member(id),
+        ForgetError::Myself => {
+            Error::Conflict("itself", "A node cannot forget or expel itself; stop it, and send the request to another node.".to_owned())
+        }
+        ForgetError::Live => Error::Conflict(
+            "live-member",
+            format!("The member {id} may still be alive; stop it, wait until /members shows it as dead or left, and then forget it."),
+        ),
+        ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time. Ask the founder instead."),
+        ForgetError::Store(error) => Error::Store(error),
+    }
+}
