@@ -43,7 +43,6 @@ use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::{self, Strangers};
-use gossip_cdn_runtime::peers::reports::Reports;
 use gossip_cdn_runtime::relays::Relay;
 use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_server::body::{Body, GivenUp};
@@ -55,7 +54,6 @@ use gossip_cdn_service::Error;
 use gossip_cdn_service::jobs::JobStates;
 use gossip_cdn_store::Scrub;
 use prometheus_client::metrics::counter::Counter;
-use tokio::time::Instant;
 use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
@@ -87,16 +85,13 @@ pub struct State {
     scrub: Scrub,
     jobs: JobStates,
     relay: Arc<Relay>,
-    /// The status reports of other nodes.
-    reports: Reports,
-    started: Instant,
 }
 
 impl State {
     /// The state of a node that starts now, and whose store has that scrub.
     pub fn new(scrub: Scrub, jobs: JobStates, relay: Arc<Relay>, certificate_expiry: CertificateExpiry) -> Self {
-        let (strangers, streams, requests, bodies_stalled, reports) = Default::default();
-        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, jobs, relay, reports, started: Instant::now() }
+        let (strangers, streams, requests, bodies_stalled) = Default::default();
+        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, jobs, relay }
     }
 
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {

@@ -17,7 +17,6 @@ use gossip_cdn_schema::size::Rounded;
 use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Text};
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_store::{ListQuery, Order};
 
 use crate::auth::may::{Anybody, MayRead};
 use crate::blobs::list::describe;
@@ -74,17 +73,17 @@ pub(crate) async fn page(
 }
 
 async fn content(service: &Service, origin: &str) -> Result<String, Error> {
-    let (status, members) = (service.driver.status().await?, service.driver.members().await?);
-    let list = service.store.list(&ListQuery { order: Order::Newest, limit: NEWEST, ..ListQuery::default() })?;
+    let overview = service.overview(NEWEST).await?;
     let now = (service.wall)();
-    let blobs: Vec<BlobResponse> = list.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
+    let blobs: Vec<BlobResponse> =
+        overview.newest.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
     let parts = [
-        head(&status, service.store.usage().live_blobs),
+        head(&overview.status, overview.blobs),
         if service.settings.is_exposed { EXPOSED.to_owned() } else { String::new() },
         form(service, origin),
-        newest(&blobs, list.next.is_some()),
+        newest(&blobs, overview.newest.next.is_some()),
         buckets(service)?,
-        people(&members),
+        people(&overview.members),
     ];
     Ok(parts.concat())
 }

@@ -2,13 +2,19 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `status`, `snapshot` | the status document; the numbers behind the metrics and the console |
+//! | `map`, `changes` | the network map; the live changes |
 //! | `members` | listing, introducing, forgetting and draining members |
 //! | `invitations` | who belongs to a closed network: invitations, expulsions, the backup of the owner key |
 //! | `owner_key` | the checks that keep the owner key in the network |
 
+mod changes;
 mod invitations;
+mod map;
 mod members;
 mod owner_key;
+mod snapshot;
+mod status;
 
 use std::time::Duration;
 
@@ -16,6 +22,8 @@ use gossip_cdn_protocol::WallTime;
 
 pub use self::invitations::InvitationRequest;
 pub use self::members::Introduced;
+pub use self::snapshot::{NodeSnapshot, Overview, StoreSnapshot};
+pub use self::status::{Surroundings, misbehaviour, transfer_counters};
 
 /// The time that lies `ago` before `now`.
 fn before(now: WallTime, ago: Duration) -> WallTime {

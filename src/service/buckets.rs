@@ -25,7 +25,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, Store as _, StoreError, WallTime};
-use gossip_cdn_store::{KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
+use gossip_cdn_store::{BucketUsage, KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
 use self::config::{check_change, initial_config};
 pub use self::objects::RequiredBucket;
@@ -154,6 +154,12 @@ impl Buckets {
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
     pub fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, StoreError> {
         self.store.buckets(self.owner, prefix, after, limit)?.iter().filter_map(|name| self.bucket(name).transpose()).collect()
+    }
+
+    /// The names of the first `limit` buckets, and what each one holds.
+    pub fn usages(&self, limit: usize) -> Result<Vec<(String, BucketUsage)>, StoreError> {
+        let names = self.store.buckets(self.owner, "", "", limit)?;
+        names.into_iter().map(|name| self.store.bucket_usage(self.owner, &name).map(|usage| (name, usage))).collect()
     }
 
     /// Creates a private, strong bucket if this node does not know one of that name.

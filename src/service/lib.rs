@@ -46,13 +46,16 @@ pub mod shutdown;
 pub mod sites;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_runtime::peers::reports::Reports;
 use gossip_cdn_runtime::peers::{Peers, own_key};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use self::auth::AuthState;
 use self::barriers::Barriers;
@@ -98,6 +101,9 @@ pub struct Service {
     pub wall: fn() -> WallTime,
     /// Has one permit, for the backup that is under way.
     backups: Arc<Semaphore>,
+    /// The status reports of other nodes.
+    reports: Arc<Reports>,
+    started: Instant,
 }
 
 impl Service {
@@ -118,6 +124,8 @@ impl Service {
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
         let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(Sites::new(&settings)));
+        let reports = Arc::new(Reports::default());
+        let started = Instant::now();
         move || Self {
             peers: Peers::new(&own_key(&store), driver.routes().clone()),
             store: store.clone(),
@@ -134,6 +142,13 @@ impl Service {
             shutdown: shutdown.clone(),
             wall,
             backups: Arc::clone(&backups),
+            reports: Arc::clone(&reports),
+            started,
         }
+    }
+
+    /// How long this node has been serving.
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
     }
 }

@@ -4,10 +4,11 @@ mod restored;
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::Status;
+use gossip_cdn_protocol::io::{Barrier, Status};
 use gossip_cdn_protocol::node::{Acceptance, STARTUP_WAIT};
 use gossip_cdn_protocol::{Node, Now, Reachability, Store as _};
 use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_store::Store;
 
 pub use self::restored::{Unconfirmed, forget_predecessors};
@@ -18,7 +19,7 @@ const MAX_DISK_DELAY: Duration = Duration::from_secs(10);
 
 /// What the readiness of a node depends on.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Signs {
+pub(crate) struct Signs {
     is_starting: bool,
     /// No live member has been heard since the start.
     is_alone: bool,
@@ -31,7 +32,7 @@ pub struct Signs {
     is_hanging: bool,
     is_full: bool,
     /// It gives no space, so it serves current data but accepts no uploads.
-    pub is_draining: bool,
+    is_draining: bool,
     lacks_records: bool,
     awaits_reconciliation: bool,
     /// It has yet to hear from the voters, or to join the history of the nodes that it expects to meet.
@@ -39,10 +40,33 @@ pub struct Signs {
 }
 
 impl Service {
-    /// The signs of this node, which has been running for `uptime`.
-    pub async fn readiness(&self, uptime: Duration) -> Result<Signs, Error> {
+    /// Why this node should get no requests, if that is so: the state and a sentence. `ready` tells whether its store works.
+    pub async fn obstacle(&self, ready: &Ready) -> Result<Option<(Unreadiness, String)>, Error> {
+        if self.shutdown.has_begun() {
+            return Ok(Some((Unreadiness::Stopping, Error::Stopped.describe().2)));
+        }
+        if let Err(why) = ready.check() {
+            return Ok(Some((Unreadiness::StoreFailed, why)));
+        }
+        let signs = self.signs().await?;
+        let drained = "This node is drained, so it accepts no uploads. Run `gossip-cdn member drain --undo`, or remove \
+                       --space 0 if it has that flag.";
+        Ok(signs.obstacle().or_else(|| signs.is_draining.then(|| (Unreadiness::Draining, drained.to_owned()))))
+    }
+
+    /// Like [`Self::obstacle`], but fails if a node that is otherwise well reaches no majority of the voters.
+    pub async fn obstacle_to_strong_buckets(&self, ready: &Ready) -> Result<Option<(Unreadiness, String)>, Error> {
+        let obstacle = self.obstacle(ready).await?;
+        // A drain is reported last, so that it tells `gossip-cdn data recover` that the node is otherwise well.
+        if matches!(obstacle, None | Some((Unreadiness::Draining, _))) {
+            self.driver.barrier(Barrier::Quorum).await?;
+        }
+        Ok(obstacle)
+    }
+
+    async fn signs(&self) -> Result<Signs, Error> {
         // The core reads from the disk, so it hangs with it.
-        let signs = tokio::time::timeout(MAX_DISK_DELAY, Signs::read(self, uptime)).await;
+        let signs = tokio::time::timeout(MAX_DISK_DELAY, Signs::read(self, self.uptime())).await;
         signs.unwrap_or(Ok(Signs { is_hanging: true, ..Signs::default() }))
     }
 }
@@ -88,7 +112,7 @@ impl Signs {
     }
 
     /// Why the node cannot serve current data: the state and a sentence.
-    pub fn obstacle(self) -> Option<(Unreadiness, String)> {
+    fn obstacle(self) -> Option<(Unreadiness, String)> {
         let is_behind = self.awaits_reconciliation
             || self.is_starting && (self.awaits_news || self.lacks_records)
             || self.lacks_records && !self.is_alone;

@@ -3,11 +3,9 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Event;
 use gossip_cdn_service::Service;
-use gossip_cdn_service::auth::{Denial, Exposure, Resource};
 
 use crate::State;
 use crate::auth::Watched;
@@ -28,19 +26,7 @@ pub(crate) async fn events(
     service: Data<Service>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
-    // A key without the read right on any bucket would never get an event.
-    if principal.issued_key().is_some_and(|key| !key.scope.allows_anywhere(Right::Read)) {
-        return Err(Denial::Lacks(Right::Read).into());
-    }
-    let (sees_all, checker) = (service.allows(&principal, Right::Read, Resource::Node), service.clone());
-    let is_visible = move |change: &EventData| match change {
-        _ if sees_all => true,
-        EventData::Record { id, .. } => {
-            id.parse().is_ok_and(|blob| matches!(checker.authorize(&principal, Right::Read, Resource::Blob(blob)), Ok(Exposure::Private)))
-        }
-        EventData::Holder { .. } | EventData::Member { .. } | EventData::Exchange { .. } => false,
-    };
-    let changes = service.driver.changes().listen(move |change| is_visible(change).then(|| event(change)));
+    let changes = service.clone().into_inner().follow_changes(principal, event)?;
     Ok(state.streams.open(Watched::new(changes, &request, &service)?))
 }
 

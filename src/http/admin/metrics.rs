@@ -14,23 +14,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_cache::Worker;
-use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Status};
+use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Misbehaviour, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
-use gossip_cdn_protocol::{MemberState, NodeId, Store as _, wire};
+use gossip_cdn_protocol::{MemberState, NodeId, wire};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::exposition::{self, Samples};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
+use gossip_cdn_service::admin::{self, NodeSnapshot, StoreSnapshot};
 use gossip_cdn_service::blobs::Counts;
 use gossip_cdn_service::network::is_answering;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_store::{DamageCounts, Usage};
+use gossip_cdn_store::DamageCounts;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::State;
-use crate::admin::{readiness, status};
 use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;
 
@@ -45,23 +45,23 @@ pub(crate) async fn metrics(
     state: Data<State>,
     worker: Data<Worker>,
 ) -> Result<HttpResponse, HttpError> {
-    let status = service.driver.status().await?;
-    let placement = service.driver.placement().await?;
+    let snapshot = service.snapshot().await?;
+    let NodeSnapshot { status, placement, store, .. } = &snapshot;
     let mut registry = Registry::with_prefix("gossip_cdn");
-    identity(&mut registry, &service, &state, status.id, &placement);
-    let is_ready = readiness::check(&ready, &service, &state).await.is_ok();
+    identity(&mut registry, &service, &state, status.id, placement);
+    let is_ready = matches!(service.obstacle(&ready).await, Ok(None));
     register_gauges(&mut registry, &[("ready", "1 while /readyz reports that this node can serve requests", is_ready.into())]);
     state.requests.register(&mut registry);
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
-    disk(&mut registry, &service);
+    disk(&mut registry, store);
     crate::origins::register(&mut registry, &worker.cache.describe());
-    members(&mut registry, &status, &service.driver.members().await?);
+    members(&mut registry, status, &snapshot.members);
     pools(&mut registry, &service, &state);
-    gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
+    gauges(&mut registry, &service, &state, &snapshot);
     history(&mut registry, &status.history);
-    counters(&mut registry, &service, &state, &status);
-    misbehaviour(&mut registry, &state, &status);
+    counters(&mut registry, &state, status, store);
+    misbehaviour(&mut registry, &state, status);
     super::health::register(&mut registry, &service).await?;
     exposition::respond(&request, &registry).map_err(HttpError)
 }
@@ -82,9 +82,10 @@ fn identity(registry: &mut Registry, service: &Service, state: &State, id: NodeI
 
 /// What the first [`MAX_BUCKETS`] buckets of this node's owner hold.
 fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
-    let (mut objects, mut bytes, owner) = (BTreeMap::new(), BTreeMap::new(), service.buckets.owner);
-    for name in service.store.buckets(owner, "", "", MAX_BUCKETS)? {
-        let (usage, labels) = (service.store.bucket_usage(owner, &name)?, vec![("bucket", name)]);
+    let mut objects = BTreeMap::new();
+    let mut bytes = BTreeMap::new();
+    for (name, usage) in service.buckets.usages(MAX_BUCKETS)? {
+        let labels = vec![("bucket", name)];
         objects.insert(labels.clone(), usage.objects);
         bytes.insert(labels, usage.bytes);
     }
@@ -94,8 +95,8 @@ fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
 }
 
 /// The file system of the data folder. If it cannot be queried, the other metrics are still exported.
-fn disk(registry: &mut Registry, service: &Service) {
-    let Ok(disk) = service.store.disk() else { return };
+fn disk(registry: &mut Registry, store: &StoreSnapshot) {
+    let Some(disk) = store.disk else { return };
     let gauges = [
         ("disk_size_bytes", "Size of the file system that holds the data folder", disk.size),
         ("disk_free_bytes", "Free space on that file system, including the reserve", disk.free),
@@ -154,7 +155,9 @@ fn pools(registry: &mut Registry, service: &Service, state: &State) {
     registry.register("failed_logins", "Requests with a wrong secret or signature, an unknown key id or a forged link", failed_logins);
 }
 
-fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &Status, placement: &PlacementStatus, usage: &Usage) {
+fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &NodeSnapshot) {
+    let NodeSnapshot { status, placement, store, .. } = snapshot;
+    let usage = &store.usage;
     let scrub = state.scrub.state();
     let shown = [
         ("blobs", "Blobs that exist, excluding deleted ones", usage.live_blobs),
@@ -163,9 +166,9 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("payloads", "Payloads (blob contents) stored on this node", usage.payloads),
         ("payload_bytes", "Total size of the payloads stored on this node, in bytes", usage.payload_bytes),
         ("cache_bytes", "Bytes of cached payloads, which may be evicted", usage.cached_bytes),
-        ("space_bytes", "Storage capacity of this node, in bytes", service.store.space().given),
+        ("space_bytes", "Storage capacity of this node, in bytes", store.space),
         ("object_store_unsent_bytes", "Bytes waiting to be uploaded to the object store", usage.remote.unwrap_or_default().unsent_bytes),
-        ("object_store_failing", "1 while requests to the object store are failing", service.store.remote_error().is_some().into()),
+        ("object_store_failing", "1 while requests to the object store are failing", store.is_remote_tier_failing.into()),
         ("payloads_short", "Under-replicated payloads that this node stores or should store", placement.short as u64),
         ("payloads_open", "Payloads in the repair queue, waiting for a transfer or a replica check", placement.open as u64),
         ("payloads_damaged", "Payloads whose local copy was damaged and has not been replaced yet", usage.damaged),
@@ -184,8 +187,8 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("local_health", "Multiplier for failure detection timeouts, from 1 (healthy) to 8 (overloaded)", u64::from(status.local_health)),
         ("uploads_running", "Uploads in progress", service.blobs.uploads_running() as u64),
         ("incarnation", "Incarnation number of this node in the membership protocol", status.incarnation),
-        ("store_ailing", "1 while the store cannot be written", u64::from(service.store.degraded().is_some())),
-        ("uptime_seconds", "Seconds since the node started", state.started.elapsed().as_secs()),
+        ("store_ailing", "1 while the store cannot be written", u64::from(store.is_degraded)),
+        ("uptime_seconds", "Seconds since the node started", service.uptime().as_secs()),
     ];
     register_gauges(registry, &shown);
 }
@@ -213,20 +216,19 @@ pub(crate) fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u6
 }
 
 /// The counters of the core and the store.
-fn counters(registry: &mut Registry, service: &Service, state: &State, status: &Status) {
-    let DamageCounts { payloads, replaced, records, .. } = service.store.damage();
-    let (faults, reopenings) = service.store.error_counts();
+fn counters(registry: &mut Registry, state: &State, status: &Status, store: &StoreSnapshot) {
+    let DamageCounts { payloads, replaced, records, .. } = store.damage;
     let of_store = [
-        ("commits", "Commits to disk, each with an fsync", service.store.commits()),
-        ("store_faults", "Store failures caused by disk errors", faults),
-        ("store_reopenings", "Times that the store was reopened after a failure", reopenings),
+        ("commits", "Commits to disk, each with an fsync", store.commits),
+        ("store_faults", "Store failures caused by disk errors", store.failures),
+        ("store_reopenings", "Times that the store was reopened after a failure", store.reopenings),
         ("payloads_found_damaged", "Damaged payloads detected on this node", payloads),
         ("payloads_replaced", "Damaged payloads replaced with an intact copy from another node", replaced),
         ("records_found_damaged", "Records found damaged at startup", records),
     ];
     let relayed = ("relayed_bytes", "Bytes that this node has relayed between other members", state.relay.bytes());
     let of_core = counters::of_core(status.counters);
-    for (name, help, value) in of_store.into_iter().chain([relayed]).chain(of_core).chain(status::transfers(&service.store.traffic())) {
+    for (name, help, value) in of_store.into_iter().chain([relayed]).chain(of_core).chain(admin::transfer_counters(&store.traffic)) {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);
         registry.register(name, help, counter);
@@ -236,7 +238,9 @@ fn counters(registry: &mut Registry, service: &Service, state: &State, status: &
 /// The misbehaviour of peers by kind; `/status` names the peers.
 fn misbehaviour(registry: &mut Registry, state: &State, status: &Status) {
     let family = Family::<[(&'static str, &'static str); 1], Counter>::default();
-    for (kind, count) in status::misbehaviour_by_kind(state, status) {
+    let all = admin::misbehaviour(&state.strangers, status);
+    for kind in Misbehaviour::ALL.iter().map(|kind| kind.name()) {
+        let count = all.iter().filter(|misbehaved| misbehaved.kind == kind).map(|misbehaved| misbehaved.count).sum();
         family.get_or_create(&[("kind", kind)]).inc_by(count);
     }
     registry.register("misbehaviour", "Protocol violations by peers, by kind", family);

@@ -1,0 +1,34 @@
+//! Decides which of this node's changes a client may follow.
+
+use std::sync::Arc;
+
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_schema::events::EventData;
+use gossip_cdn_server::events::{Event, Listener};
+
+use crate::auth::{Denial, Exposure, Principal, Resource};
+use crate::{Error, Service};
+
+impl Service {
+    /// The changes from now on, each formatted by `event`. A key that is limited to some buckets gets only the new records
+    /// in these buckets.
+    pub fn follow_changes(
+        self: Arc<Self>,
+        principal: Principal,
+        event: fn(&EventData) -> Event,
+    ) -> Result<Listener<EventData, impl Fn(&EventData) -> Option<Event>>, Error> {
+        // A key without the read right on any bucket would never get an event.
+        if principal.issued_key().is_some_and(|key| !key.scope.allows_anywhere(Right::Read)) {
+            return Err(Denial::Lacks(Right::Read).into());
+        }
+        let sees_all = self.allows(&principal, Right::Read, Resource::Node);
+        let service = Arc::clone(&self);
+        Ok(self.driver.changes().listen(move |change| (sees_all || service.is_readable_record(&principal, change)).then(|| event(change))))
+    }
+
+    /// Whether the change is a record that the principal may read because of its key.
+    fn is_readable_record(&self, principal: &Principal, change: &EventData) -> bool {
+        let EventData::Record { id, .. } = change else { return false };
+        id.parse().is_ok_and(|blob| matches!(self.authorize(principal, Right::Read, Resource::Blob(blob)), Ok(Exposure::Private)))
+    }
+}

@@ -1,0 +1,194 @@
+//! The status document of a node: the state and the counters of its core and its store.
+
+use std::collections::BTreeMap;
+
+use gossip_cdn_protocol::history::chain::Fork;
+use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
+use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
+use gossip_cdn_protocol::{NodeId, StoreError, WallTime, wire};
+use gossip_cdn_runtime::gossip::Strangers;
+use gossip_cdn_schema::cache::CacheResponse;
+use gossip_cdn_schema::status::{
+    Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, JobState, Misbehaved, RefusalReason, ScrubResponse, Standing,
+    StatusResponse, TransactionResponse,
+};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::endpoints::Ready;
+use gossip_cdn_store::{Store, TrafficCounts};
+
+use crate::{Error, Service};
+
+/// The parts of the status that come from outside the service: from the request, and from the layers above.
+#[derive(Debug)]
+pub struct Surroundings {
+    /// Whether the client may upload.
+    pub may_write: bool,
+    /// When the certificate for clients expires; `None` if the node is not meant to have one.
+    pub certificate_expiry: Option<WallTime>,
+    /// The HTTP cache, as far as the client may see it.
+    pub cache: CacheResponse,
+    /// The progress of the scrub.
+    pub scrub: ScrubResponse,
+    /// The states of the background jobs, by their names.
+    pub jobs: BTreeMap<String, JobState>,
+}
+
+impl Service {
+    /// The status of this node. `strangers` has the requests that the peer routes have refused.
+    pub async fn status(&self, ready: &Ready, strangers: &Strangers, surroundings: Surroundings) -> Result<StatusResponse, Error> {
+        let status = self.driver.status().await?;
+        let usage = self.store.usage();
+        let misbehaviour = misbehaviour(strangers, &status);
+        let standing = standing(self, &status);
+        Ok(StatusResponse {
+            id: status.id.to_string(),
+            name: self.settings.name.clone(),
+            cluster: status.cluster,
+            standing,
+            unready: self.obstacle(ready).await?.map(|(state, _)| state),
+            reachability: status.reachability.into(),
+            blocked_callers: status.blocked_callers.iter().map(ToString::to_string).collect(),
+            uncallable: status.uncallable,
+            exposed: self.settings.is_exposed,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            protocol: wire::VERSION,
+            incompatible: status.incompatible.iter().map(|(id, version)| (id.to_string(), *version)).collect(),
+            incarnation: status.incarnation,
+            may_write: surroundings.may_write,
+            plain_keys: self.auth.plain_keys.get(),
+            lacks_certificate: surroundings.certificate_expiry.is_some_and(|expiry| expiry <= (self.wall)()),
+            signatures_verified: self.auth.signatures_verified.get(),
+            uptime: self.uptime().as_secs(),
+            records: status.root.count,
+            blobs: usage.live_blobs,
+            tombstones: usage.tombstones,
+            conflicts: usage.conflicts,
+            payloads: usage.payloads,
+            payload_bytes: status.payload_bytes,
+            root: status.root.to_string(),
+            wanted: status.wanted,
+            live_members: status.live_members,
+            local_health: status.local_health,
+            bootstraps: status.bootstraps,
+            cache: surroundings.cache,
+            uploads: self.blobs.uploads_running(),
+            synchronised: status.history.synchronised,
+            transaction: transaction(&status.history),
+            epoch: epoch(&status.history, status.id),
+            history: history(&status.history, &self.store)?,
+            counters: named(&status.counters).into_iter().chain([("commits".to_owned(), self.store.commits())]).collect(),
+            transfers: transfer_counters(&self.store.traffic()).into_iter().map(|(name, _, value)| (name.to_owned(), value)).collect(),
+            damage: damage(&self.store),
+            scrub: surroundings.scrub,
+            jobs: surroundings.jobs,
+            misbehaviour,
+            disk: self.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve, headroom: disk.headroom }),
+        })
+    }
+}
+
+/// The misbehaviour that the core has counted by node id, and that the peer routes have counted by address.
+pub fn misbehaviour(strangers: &Strangers, status: &Status) -> Vec<Misbehaved> {
+    let nodes = status.misbehaviour.iter().map(|((id, kind), count)| {
+        let sender = (!id.0.is_nil()).then(|| id.to_string());
+        Misbehaved { sender, kind: kind.name().to_owned(), count: *count }
+    });
+    let strangers = strangers.refused().into_iter().map(|((address, kind), count)| {
+        let sender = address.map(|address| address.to_string());
+        Misbehaved { sender, kind: kind.name().to_owned(), count }
+    });
+    nodes.chain(strangers).collect()
+}
+
+/// The counters of payloads from other nodes: name in JSON and metrics, meaning, value.
+pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 6] {
+    let TrafficCounts { received, kept, redundant, wrong, parts, resumed } = *traffic;
+    [
+        ("payload_bytes_received", "Bytes received in payload transfers from other nodes, including framing and proofs", received),
+        ("payload_bytes_kept", "Payload bytes received from other nodes, verified and stored", kept),
+        ("payload_bytes_redundant", "Payload bytes received that were already stored or fetched by another transfer", redundant),
+        ("payload_bytes_wrong", "Bytes from other nodes that did not match their hash", wrong),
+        ("payload_parts", "Parts fetched in multi-part transfers of large payloads", parts),
+        ("payload_bytes_resumed", "Bytes of partial transfers that were reused after a restart", resumed),
+    ]
+}
+
+fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
+    let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();
+    ForkResponse { node: node.to_string(), slot, ballot, coordinator }
+}
+
+fn transaction(status: &HistoryStatus) -> TransactionResponse {
+    let Transaction { coordinator, participant, asker, sender, since: _, signals } = &status.transaction;
+    TransactionResponse {
+        state: format!("{:?}", status.transaction.state()),
+        since: rfc3339(status.since),
+        coordinator: format!("{coordinator:?}"),
+        participant: format!("{participant:?}"),
+        asker: format!("{asker:?}"),
+        sender: format!("{sender:?}"),
+        signals: Signal::ALL.iter().map(|signal| (format!("{signal:?}"), signals.get(signal).map_or(0, |count| *count))).collect(),
+    }
+}
+
+fn epoch(status: &HistoryStatus, me: NodeId) -> EpochResponse {
+    EpochResponse {
+        number: status.epoch.number,
+        history: status.founding.map(|founding| founding.id.to_string()),
+        voters: status.epoch.voters.iter().map(ToString::to_string).collect(),
+        coordinator: status.coordinator.map(|node| node.to_string()),
+        role: match status.founding {
+            None => "none",
+            Some(_) if status.epoch.voters.contains(&me) => "voter",
+            Some(_) => "learner",
+        }
+        .to_owned(),
+    }
+}
+
+fn history(status: &HistoryStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
+    let size = store.history()?.map(|history| history.size()).unwrap_or_default();
+    Ok(HistoryResponse {
+        messages: size.messages,
+        bytes: size.bytes,
+        ordered: status.number,
+        slot: status.slot,
+        pending: status.pending,
+        timeline: status.founding.map_or(0, |founding| founding.timeline()),
+        catching_up: status.lacks_records,
+        no_source: status.has_no_source,
+        superseded: status.is_superseded,
+        full: !status.has_room,
+        period: status.period,
+        tail_bytes: status.tail_bytes,
+        pins: status.pins,
+        apart: status.apart.iter().map(|founding| founding.id.to_string()).collect(),
+        forks: status.forks.iter().map(fork).collect(),
+        set_aside: store.histories_set_aside()?.iter().map(|(founding, _)| founding.id.to_string()).collect(),
+    })
+}
+
+fn standing(service: &Service, status: &Status) -> Standing {
+    let credentials = service.store.identity().node_credentials;
+    Standing {
+        address: service.settings.address.clone(),
+        closed: credentials.is_some(),
+        refused: status.refused.clone().map(RefusalReason),
+        refusals: status.refusals.iter().map(|(address, why)| (address.clone(), RefusalReason(why.clone()))).collect(),
+        foreign_callers: status.foreign_callers.clone(),
+        entrances: credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address).collect(),
+        // A node whose store fails must still report its status.
+        owner_key_exported: service.store.key_export().ok().flatten().map(rfc3339),
+    }
+}
+
+fn damage(store: &Store) -> Damage {
+    let counts = store.damage();
+    let missing = store.usage().damaged;
+    Damage { missing, found: counts.payloads, replaced: counts.replaced, records: counts.records, indexes: counts.indexes }
+}
+
+/// The counters of the core with their names in JSON.
+fn named(counters: &Counters) -> BTreeMap<String, u64> {
+    serde_json::to_value(counters).and_then(serde_json::from_value).unwrap_or_default()
+}
