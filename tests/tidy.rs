@@ -111,13 +111,6 @@ fn service_is_free_of_actix(files: &Files) -> Vec<String> {
     sources.chain(manifest.map(|(path, _)| path.as_str())).map(|path| format!("{path}: service may not use actix")).collect()
 }
 
-/// An API asks the service, and never reads the state of the core itself.
-fn apis_do_not_inspect_the_core(files: &Files) -> Vec<String> {
-    let apis = product(files, "src/http/").chain(product(files, "src/s3/"));
-    let callers = apis.filter(|(_, code)| code.contains(".look(") || code.contains("Handle::look"));
-    callers.map(|(path, _)| format!("{path}: an API may not call Handle::look")).collect()
-}
-
 /// All methods of `Node` are in one folder.
 fn node_is_implemented_in_one_place(files: &Files) -> Vec<String> {
     let implements_node = |line: &str| line.trim_start().starts_with("impl") && words(line).contains(&"Node");
@@ -268,7 +261,6 @@ fn the_repository_follows_every_rule() {
         crate_layers,
         core_layers,
         service_is_free_of_actix,
-        apis_do_not_inspect_the_core,
         node_is_implemented_in_one_place,
         state_machines_hide_their_fields,
         no_retired_words,
@@ -334,12 +326,6 @@ mod tests {
         let (source, manifest) = ("use actix_web::HttpRequest;", "[dependencies]\nactix-web.workspace = true");
         assert_eq!(count(service_is_free_of_actix, &[("src/service/read.rs", source), ("src/service/Cargo.toml", manifest)]), 2);
         assert_eq!(count(service_is_free_of_actix, &[("src/http/read.rs", source), ("src/http/Cargo.toml", manifest)]), 0);
-    }
-
-    #[test]
-    fn an_api_that_inspects_the_core_is_found() {
-        let check = |path| count(apis_do_not_inspect_the_core, &[(path, "driver.look(|node| node.id())")]);
-        assert_eq!(["src/http/status.rs", "src/s3/read.rs", "src/service/read.rs"].map(check), [1, 1, 0]);
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Request {
     /// The live nodes that rank before this one for a key.
     async fn homes(&self, key: Id) -> Vec<(NodeId, Target)> {
         let service = &self.worker.service;
-        if self.sender == Sender::Node || service.driver.is_alone() {
+        if self.sender == Sender::Node || service.is_alone() {
             return Vec::new();
         }
         let score = |id: NodeId| Id::of([key.bytes(), id.0.into_bytes()]);

@@ -187,7 +187,7 @@ impl Worker {
     }
 
     fn id(&self) -> NodeId {
-        self.service.store.identity().id
+        self.service.id()
     }
 }
 

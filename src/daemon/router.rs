@@ -149,7 +149,7 @@ async fn dispatch(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>)
 /// Whether a request is one that members send to each other. A relay must not open the clients' APIs of a hidden node.
 async fn is_between_nodes(request: &HttpRequest) -> bool {
     let (Some(service), Some(caller)) = (request.app_data::<Data<Service>>(), gossip::caller_of(request)) else { return false };
-    let trusts = async || service.driver.trusts(caller).await.ok().and_then(Result::ok);
+    let trusts = async || service.trusts(caller).await.ok().flatten();
     match (request.method(), request.path()) {
         _ if http::Site::of(request).is_some() => false,
         _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts().await == Some(true),

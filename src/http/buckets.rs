@@ -9,7 +9,7 @@ use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
-use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, Consistency, KeysResponse, ObjectResponse};
+use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, Consistency, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
@@ -17,7 +17,7 @@ use gossip_cdn_server::guard::{Guards, host_name};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_store::{BucketUsage, KeyQuery, ListedObject};
+use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
 
 use crate::NO_STORE;
@@ -292,7 +292,7 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
     let (principal, rights) = (auth::principal(request), [Right::Read, Right::Create, Right::Admin]);
     let may_see_usage = rights.into_iter().any(|right| service.allows(&principal, right, Resource::Bucket(&bucket.name)));
     Ok(BucketResponse {
-        usage: may_see_usage.then(|| usage_of(service, &bucket)).transpose()?,
+        usage: may_see_usage.then(|| service.buckets.usage(&bucket)).transpose()?,
         url: origin_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
         consistency: if service.barriers.is_strong(Resource::Bucket(&bucket.name))? { Consistency::Strong } else { Consistency::Eventual },
@@ -306,10 +306,4 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         public_prefixes: bucket.config.public_prefixes().into_iter().filter(|prefix| !prefix.is_empty()).collect(),
         name: bucket.name,
     })
-}
-
-fn usage_of(service: &Service, Bucket { name, config, .. }: &Bucket) -> Result<BucketUsageResponse, Error> {
-    let BucketUsage { objects, bytes } = service.store.bucket_usage(service.buckets.owner, name)?;
-    let unfinished_bytes = service.store.unfinished_bytes(name);
-    Ok(BucketUsageResponse { objects, bytes, unfinished_bytes, max_objects: config.max_objects, max_bytes: config.max_bytes })
 }

@@ -22,7 +22,6 @@ use gossip_cdn_schema::keys::{base_name, is_folder};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_store::KeyQuery;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -136,14 +135,7 @@ fn has_object(service: &Service, path: &KeyPath) -> Result<bool, Error> {
 }
 
 fn has_folder(service: &Service, path: &KeyPath) -> Result<bool, Error> {
-    if path.key.is_empty() {
-        return Ok(service.buckets.of(path.owner).bucket(&path.bucket)?.is_some());
-    }
-    Ok(!service
-        .store
-        .objects(path.owner, &path.bucket, KeyQuery { prefix: &path.key, limit: 1, ..KeyQuery::default() })?
-        .objects
-        .is_empty())
+    Ok(service.buckets.of(path.owner).has_folder(&path.bucket, &path.key)?)
 }
 
 /// Sends the client to the folder. The address is relative, so no path such as `//example.org` leads to another host.

@@ -64,9 +64,9 @@ const MAX_SENDING: usize = 32 * PIECES;
 /// What the peer routes need.
 pub struct PeerContext {
     /// The payloads.
-    pub store: Store,
+    store: Store,
     /// The core.
-    pub driver: Handle,
+    driver: Handle,
     /// The cluster's name.
     pub cluster: String,
     /// Counts the senders of invalid messages.

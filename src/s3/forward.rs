@@ -21,7 +21,7 @@ use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{BlobId, NodeId, WallTime};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_service::Error;
-use gossip_cdn_service::multipart::{UploadId, upload_error};
+use gossip_cdn_service::multipart::UploadId;
 use gossip_cdn_service::network::Home;
 use tokio::time::Instant;
 
@@ -50,7 +50,7 @@ type ListedUpload = (String, String, WallTime);
 /// `completes` has the bucket and the key, if the request is a completion.
 pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str)>) -> Result<(), ApiError> {
     let UploadId { upload, node } = UploadId::read(id)?;
-    if node == call.service.store.identity().id || gossip::caller_of(&call.request).is_some() {
+    if node == call.service.id() || gossip::caller_of(&call.request).is_some() {
         return Ok(());
     }
     let _permit = call.service.blobs.admit(call.client(), 0).await?;
@@ -121,13 +121,8 @@ fn body_of(call: &Call) -> BoxBody {
 
 /// The uploads under a prefix, at this node and at all that answer. A node that asks gets those of this one, as JSON.
 pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<Vec<ListedUpload>, ApiError> {
-    let (node, mut uploads) = (call.service.store.identity().id, Vec::new());
-    for upload in call.service.store.multiparts().await.map_err(upload_error)? {
-        // An upload may end meanwhile.
-        let plan = call.service.multipart.plan(&upload).await.ok();
-        let plan = plan.filter(|plan| plan.object.bucket == bucket && plan.object.key.starts_with(prefix));
-        uploads.extend(plan.map(|plan| (plan.object.key, UploadId { upload: upload.id, node }.to_string(), plan.begun)));
-    }
+    let own = call.service.multipart.list(bucket, prefix).await?;
+    let mut uploads: Vec<ListedUpload> = own.into_iter().map(|(id, plan)| (plan.object.key, id.to_string(), plan.begun)).collect();
     if gossip::caller_of(&call.request).is_some() {
         call.answer.set(Some(HttpResponse::Ok().json(&uploads)));
         return Ok(uploads);
@@ -142,7 +137,7 @@ pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<V
 }
 
 async fn ask(call: &Call, target: Target, body: BoxBody, time_limit: Duration) -> Option<HttpResponse<Bytes>> {
-    let request = call.service.peers.passed_on(call.service.store.identity().id, &target, call.request.head());
+    let request = call.service.peers.passed_on(call.service.id(), &target, call.request.head());
     let asking = async {
         let mut theirs = request
             .timeout(time_limit)

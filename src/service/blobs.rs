@@ -10,6 +10,7 @@
 //! | `write` | the options of a write, deletes, restores, and waiting for replication |
 //! | `names` | the names by which a repeated request takes effect only once |
 //! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
+//! | `queries` | lists of blobs, and the nodes that have their copies |
 //! | `demand` | when ranges of a payload justify fetching all of it |
 
 mod buffers;
@@ -17,6 +18,7 @@ mod demand;
 mod names;
 mod open;
 mod put;
+mod queries;
 mod stream;
 mod write;
 

@@ -25,6 +25,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, Store as _, StoreError, WallTime};
+use gossip_cdn_schema::buckets::BucketUsageResponse;
 use gossip_cdn_store::{BucketUsage, KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
 use self::config::{check_change, initial_config};
@@ -154,6 +155,22 @@ impl Buckets {
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
     pub fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, StoreError> {
         self.store.buckets(self.owner, prefix, after, limit)?.iter().filter_map(|name| self.bucket(name).transpose()).collect()
+    }
+
+    /// Whether any key of a bucket begins with `prefix`. The empty prefix is a folder as soon as the bucket exists.
+    pub fn has_folder(&self, bucket: &str, prefix: &str) -> Result<bool, StoreError> {
+        if prefix.is_empty() {
+            return Ok(self.bucket(bucket)?.is_some());
+        }
+        let page = self.store.objects(self.owner, bucket, KeyQuery { prefix, limit: 1, ..KeyQuery::default() })?;
+        Ok(!page.objects.is_empty())
+    }
+
+    /// What a bucket of this node's owner holds, and its quotas.
+    pub fn usage(&self, Bucket { name, config, .. }: &Bucket) -> Result<BucketUsageResponse, StoreError> {
+        let BucketUsage { objects, bytes } = self.store.bucket_usage(self.owner, name)?;
+        let unfinished_bytes = self.store.unfinished_bytes(name);
+        Ok(BucketUsageResponse { objects, bytes, unfinished_bytes, max_objects: config.max_objects, max_bytes: config.max_bytes })
     }
 
     /// The names of the first `limit` buckets, and what each one holds.

@@ -43,7 +43,7 @@ pub fn rank(work: &str, node: NodeId) -> [u8; 32] {
 impl Service {
     /// Whether this node has the highest [`rank`] for that work among the live nodes of its owner.
     pub(crate) async fn is_in_charge(&self, work: &str) -> Result<bool, Error> {
-        let own = rank(work, self.store.identity().id);
+        let own = rank(work, self.id());
         Ok(self.own_nodes(None).await?.iter().filter_map(|other| other.id).all(|other| rank(work, other) < own))
     }
 }

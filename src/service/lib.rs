@@ -1,7 +1,7 @@
 //! The service layer: the logic that all APIs share, independent of any HTTP framework.
 //!
 //! An API parses a request, calls [`Service`], and formats the result or the [`Error`]. A rule that two APIs need is
-//! written here, once.
+//! written here, once. The store and the protocol core are private to this crate, so that no API can bypass a rule.
 //!
 //! | module | contents |
 //! |---|---|
@@ -48,7 +48,7 @@ pub mod sites;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_runtime::peers::reports::Reports;
 use gossip_cdn_runtime::peers::{Peers, own_key};
@@ -72,9 +72,9 @@ use self::sites::Sites;
 /// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`.
 pub struct Service {
     /// The records and payloads of this node.
-    pub store: Store,
+    store: Store,
     /// The protocol core.
-    pub driver: Handle,
+    driver: Handle,
     /// This worker's connections to other nodes.
     pub peers: Peers,
     /// The operator's settings.
@@ -145,6 +145,11 @@ impl Service {
             reports: Arc::clone(&reports),
             started,
         }
+    }
+
+    /// The id of this node. It changes if the node has to replace its key.
+    pub fn id(&self) -> NodeId {
+        self.store.identity().id
     }
 
     /// How long this node has been serving.

@@ -97,6 +97,20 @@ impl MultipartUploads {
         Self { store, blobs, buckets, tasks, locks: Arc::default(), pool: Pool::new(MAX_UPLOADS), permits: Arc::default() }
     }
 
+    /// The unfinished uploads at this node whose keys are in that bucket and begin with `prefix`.
+    pub async fn list(&self, bucket: &str, prefix: &str) -> Result<Vec<(UploadId, Plan)>, Error> {
+        let node = self.store.identity().id;
+        let mut uploads = Vec::new();
+        for upload in self.store.multiparts().await.map_err(upload_error)? {
+            // An upload may end meanwhile.
+            let Ok(plan) = self.plan(&upload).await else { continue };
+            if plan.object.bucket == bucket && plan.object.key.starts_with(prefix) {
+                uploads.push((UploadId { upload: upload.id, node }, plan));
+            }
+        }
+        Ok(uploads)
+    }
+
     /// Begins an upload, durably. Fails if the network has no capacity, or the client has too many unfinished uploads.
     pub async fn begin(
         &self,

@@ -31,6 +31,16 @@ pub enum Home {
 }
 
 impl Service {
+    /// Whether this node knows no other live member. This does not wait for the core.
+    pub fn is_alone(&self) -> bool {
+        self.driver.is_alone()
+    }
+
+    /// Whether this node trusts the member that has connected with that key; `None` if no member has it.
+    pub async fn trusts(&self, key: NodeId) -> Result<Option<bool>, Error> {
+        Ok(self.driver.trusts(key).await?.ok())
+    }
+
     /// The owner of that name. Fails with [`Error::UnknownPath`] if it has no node that is still a member.
     pub async fn owner_named(&self, name: String) -> Result<OwnerId, Error> {
         let found = self.driver.look(move |node, _| {
@@ -82,7 +92,7 @@ impl Service {
     /// as running, because one that is catching up can store a part.
     pub async fn home_of(&self, id: NodeId, may_wait: bool) -> Result<Home, Error> {
         if let Some(target) = self.own_nodes(Some(id)).await?.pop() {
-            let is_running = !may_wait || self.peers.is_running(self.store.identity().id, &target).await;
+            let is_running = !may_wait || self.peers.is_running(self.id(), &target).await;
             return Ok(if is_running { Home::Running(target) } else { Home::Away });
         }
         let home = self.driver.look(move |node, _| match node.membership().member(id) {

@@ -49,7 +49,7 @@ pub(super) struct Answer {
 
 /// Asks all other live nodes of the owner. Each answer comes with whether its node ranks before this one for the name.
 pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answer, bool)> {
-    let me = service.store.identity().id;
+    let me = service.id();
     let ask = async |target: Target| {
         let mut response = service.peers.request(Method::POST, me, &target, PATH).send_json(question).await.ok()?;
         Some((response.json::<Answer>().limit(MAX_MESSAGE).await.ok()?, rank(&question.name, target.id?) > rank(&question.name, me)))

@@ -58,10 +58,8 @@ pub(crate) async fn issue(
     (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
 #[get("/-/keys")]
 pub(crate) async fn list_access_keys(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    service.require_locked()?;
-    let issued = service.driver.access_keys().await?;
-    let mut keys: Vec<_> = issued.iter().map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity)).collect();
-    keys.sort_by(|one, other| one.name.cmp(&other.name));
+    let issued = service.issued_keys().await?;
+    let keys = issued.iter().map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity)).collect();
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AccessKeysResponse { keys }))
 }
 

@@ -21,7 +21,6 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data, Path, Query};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
 use gossip_cdn_schema::links::{is_payload, link};
 use gossip_cdn_schema::preconditions::{ReadOutcome, last_modified};
@@ -381,7 +380,7 @@ fn not_modified(subject: Subject<'_>) -> HttpResponse {
 }
 
 fn head(request: &HttpRequest, service: &Service, subject: Subject<'_>, started: Instant) -> Result<HttpResponse, Error> {
-    let hit = service.store.holds(subject.payload.hash)?;
+    let hit = service.blobs.is_stored_here(subject.payload.hash)?;
     let mut answer = HttpResponse::Ok();
     headers::describe(&mut answer, subject, HeaderValue::from_static(if hit { HIT } else { MISS }));
     answer_digest(&mut answer, request, subject.payload);

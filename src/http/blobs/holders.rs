@@ -4,7 +4,7 @@
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_schema::blobs::{Holder, HoldersResponse};
+use gossip_cdn_schema::blobs::HoldersResponse;
 use gossip_cdn_schema::links::link;
 use gossip_cdn_service::{Error, Service};
 use qrcode::QrCode;
@@ -26,17 +26,7 @@ use crate::links::origin_of;
 pub(crate) async fn holders(_may: MayRead, May(blob): MayRead<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     // The response names members, so the client also needs the read right on the node, which no shared link gives.
     let blob = live(&service, blob).await?;
-    let found = service.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
-    let copies = service.replication_factor().await?;
-    let answer = HoldersResponse {
-        id: blob.to_string(),
-        version: found.version.to_string(),
-        holders: found.holders.into_iter().map(|holder| Holder { id: holder.id.to_string(), address: holder.address }).collect(),
-        asked: found.asked,
-        members: found.members,
-        wanted: found.members.min(copies.unwrap_or(usize::MAX)),
-    };
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(answer))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.holders(blob).await?))
 }
 
 /// Returns the blob's URL as a QR code.

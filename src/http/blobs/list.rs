@@ -2,7 +2,6 @@
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Record, WallTime};
 use gossip_cdn_schema::blobs::{BlobResponse, Page};
 use gossip_cdn_service::{Error, Service};
@@ -53,20 +52,15 @@ pub(crate) async fn list(
 ) -> Result<HttpResponse, HttpError> {
     let is_counted = params.copies.as_deref().is_some_and(is_set);
     let query = query(params.into_inner())?;
-    let page = service.store.list(&query)?;
-    let (origin, now) = (origin_of(&request, &service.settings), (service.wall)());
-    let shown = page.entries.iter().filter(|(blob, _)| !service.is_foreign_object(*blob));
-    let mut blobs: Vec<_> = shown.clone().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
+    let page = service.list_blobs(&query)?;
+    let origin = origin_of(&request, &service.settings);
+    let now = (service.wall)();
+    let mut blobs: Vec<_> = page.entries.iter().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
     if is_counted {
-        let named = |(blob, record): &(BlobId, Record)| {
-            record.winner()?.content.payload().map(|payload| Missing {
-                hash: payload.hash,
-                size: payload.size,
-                key: service.store.key(*blob),
-            })
-        };
-        let counts = service.driver.count(&Vec::from_iter(shown.filter_map(named))).await?;
-        blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts.copies).for_each(|(blob, count)| blob.copies = Some(count));
+        let counts = service.count_copies(&page).await?;
+        for (blob, count) in blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts) {
+            blob.copies = Some(count);
+        }
     }
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
 }

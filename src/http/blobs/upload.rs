@@ -255,8 +255,8 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     let given = target.name.or_else(|| query.name.clone()).or_else(|| header_name(headers));
     // curl declares everything that is not a file as a form.
     let declared = content_type(headers)?.filter(|text| essence(text) != "application/x-www-form-urlencoded");
-    let before = target.blob.map(|blob| service.store.blob(blob)).transpose()?.flatten();
-    let before = before.as_ref().and_then(|record| record.winner()?.content.payload());
+    let before = target.blob.map(|blob| service.blobs.current_payload(blob)).transpose()?.flatten();
+    let before = before.as_ref();
     // A client that cannot read a blob must not learn its name, or publish what others will write to it.
     let is_blind = target.blob.is_some() && target.object.is_none() && !auth::may_read_target(request);
     if is_blind && query.public.is_some() && query.is_public(service, None)? {

@@ -322,11 +322,6 @@ impl Handle {
         self.look(move |node, _| node.member_with(key).map(|id| node.membership().trusts(id))).await
     }
 
-    /// Whether the node with that key is a member.
-    pub async fn admits(&self, id: NodeId) -> Result<bool, Stopped> {
-        self.look(move |node, _| node.admits(id)).await
-    }
-
     /// Moves this node from its history to the one with that id, durably.
     pub async fn adopt_history(&self, id: uuid::Uuid) -> Result<Founding, AdoptError> {
         match self.command(Command::AdoptHistory(id)).await {

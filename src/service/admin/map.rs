@@ -16,7 +16,7 @@ impl Service {
     /// The map as this node sees it. First asks other members for their status if a round is due, which may take a second.
     pub async fn network_map(&self, ready: &Ready) -> Result<Map, Error> {
         let members = self.driver.members().await?;
-        let mut said = self.reports.survey(self.store.identity().id, &self.peers, &members).await;
+        let mut said = self.reports.survey(self.id(), &self.peers, &members).await;
         let status = self.driver.status().await?;
         let unready = self.obstacle(ready).await?.map(|(state, _)| state);
         said.insert(status.id, (own_report(self, &status, unready), Instant::now()));

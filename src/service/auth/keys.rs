@@ -1,10 +1,10 @@
 //! Issues and revokes access keys. The caller has checked that the client has the admin right.
 
 use gossip_cdn_platform::clock;
-use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry};
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
-use gossip_cdn_protocol::model::grant::{IssuedKey, KeyId, MAX_NAME, NEVER, Secret, is_key_name};
+use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, MAX_NAME, NEVER, Secret, is_key_name};
 use gossip_cdn_protocol::{ContentHash, WallTime};
 
 use crate::{Error, Service};
@@ -44,11 +44,19 @@ impl Service {
             scope,
             until: seconds.map_or(Ok(NEVER), |seconds| self.expiry(seconds))?,
             bytes,
-            issuer: self.store.identity().id,
+            issuer: self.id(),
             expulsions: self.driver.look(|node, _| node.expulsions()).await?,
         };
         self.driver.change_ledger(LedgerChange::Issue(Box::new(key.clone()))).await??;
         Ok(key)
+    }
+
+    /// The keys that have not been revoked, in the order of their names, each with the result of checking it now.
+    pub async fn issued_keys(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Error> {
+        self.require_locked()?;
+        let mut keys = self.driver.access_keys().await?;
+        keys.sort_by(|(one, _), (other, _)| one.key.name.cmp(&other.key.name));
+        Ok(keys)
     }
 
     /// Revokes a key permanently, and with it all links that it has created.
