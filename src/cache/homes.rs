@@ -15,6 +15,7 @@ use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{MemberState, NodeId};
+use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::serve::Departure;
 use tokio::time::{sleep, timeout};
@@ -28,8 +29,6 @@ use crate::rules::forwarding::{self, BETWEEN_NODES};
 use crate::status::CacheError;
 use crate::upstream::{Response, SILENCE};
 
-/// The path at which a home answers.
-pub(crate) const PATH: &str = "/gossip/cache";
 /// How many homes are tried.
 const MAX_HOMES: usize = 2;
 /// How long a home may take to learn the purges that its caller knows.
@@ -106,7 +105,7 @@ impl Request {
         let fingerprint = cache.purges.read().fingerprint();
         let description = format!("{} {port} {} {key} {fingerprint} {}", self.origin.name, url.is_https, url.path);
         let sent = self.now();
-        let mut request = service.peers.request(method, self.worker.id(), home, PATH).timeout(SILENCE + INVALIDATION);
+        let mut request = service.peers.request(method, self.worker.id(), home, OwnerCall::Cache).timeout(SILENCE + INVALIDATION);
         *request.headers_mut() = headers.clone();
         let response = request.insert_header((BETWEEN_NODES, description)).send().await.ok()?;
         let status = response.status();
@@ -120,8 +119,8 @@ impl Request {
     }
 }
 
-/// Answers the node `caller` as the home of a URL.
-pub(crate) async fn answer(worker: Data<Worker>, call: &HttpRequest, caller: Target) -> Result<HttpResponse, Problem> {
+/// Answers an [`OwnerCall::Cache`] of the node `caller`, which has been admitted.
+pub async fn answer_as_home(worker: Data<Worker>, call: &HttpRequest, caller: Target) -> Result<HttpResponse, Problem> {
     let refusal = |why: &str| Problem::new(StatusCode::CONFLICT, "not-home", why);
     let (request, fingerprint) = parse(worker, call).ok_or_else(|| refusal("This node has no such origin."))?;
     if call.method() == Method::DELETE {

@@ -58,12 +58,10 @@ use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_server::guard::{host_name, host_port};
-use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::{identify, sender_of};
+use gossip_cdn_server::request::sender_of;
 use gossip_cdn_server::serve::Departure;
 use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::Service;
@@ -79,6 +77,7 @@ use self::disk::Disk;
 use self::entries::Entries;
 use self::fill::Fills;
 use self::flights::Flights;
+pub use self::homes::answer_as_home;
 use self::id::Id;
 pub use self::origins::{Origin, OriginConfig};
 use self::origins::{Origins, PublicUrl};
@@ -260,18 +259,4 @@ fn parse(worker: Data<Worker>, origin: Arc<Origin>, client: &HttpRequest, route:
     }
     let message = Message { method: client.method().clone(), url, headers, codings };
     Ok(Request::new(worker, origin, message, Sender::Client, Departure::of(client)))
-}
-
-/// Whether a request is one that the cache of another node has sent.
-pub fn is_from_node(request: &HttpRequest) -> bool {
-    [homes::PATH, purges::PATH].contains(&request.path()) && gossip::caller_of(request).is_some()
-}
-
-/// Answers such a request, if that node has the same owner.
-pub async fn serve_node(worker: Data<Worker>, request: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
-    let refusal = || Problem::new(StatusCode::FORBIDDEN, "other-owner", "Only the nodes of one owner share their HTTP caches.");
-    let key = gossip::caller_of(request).ok_or_else(refusal)?;
-    let caller = worker.service.own_caller(key).await.ok().flatten().ok_or_else(refusal)?;
-    identify(request, (Client::Node(key), None));
-    if request.path() == purges::PATH { worker.on_purges(body).await } else { homes::answer(worker, request, caller).await }
 }

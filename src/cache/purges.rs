@@ -16,6 +16,7 @@ use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::model::purge::{PurgeList, PurgeMessage, PurgeTarget, Purges};
 use gossip_cdn_protocol::{MemberState, NodeId};
+use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_schema::cache::PurgeResponse;
 use gossip_cdn_server::problem::Problem;
 use tokio::sync::oneshot;
@@ -25,8 +26,6 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::log::PurgeLog;
 use crate::Worker;
 
-/// The path at which nodes exchange purges.
-pub(crate) const PATH: &str = "/gossip/purges";
 /// The largest message, in bytes. All lists fit.
 const MAX_MESSAGE: usize = 4 << 20;
 /// How long an exchange may take.
@@ -82,7 +81,7 @@ impl Worker {
         let me = self.id();
         let message = self.cache.purges.read().message(|author, _| pushes && author == me);
         let exchange = async {
-            let mut response = self.service.peers.request(Method::POST, me, other, PATH).send_json(&message).await.ok()?;
+            let mut response = self.service.peers.request(Method::POST, me, other, OwnerCall::Purges).send_json(&message).await.ok()?;
             response.json::<PurgeMessage>().limit(MAX_MESSAGE).await.ok()
         };
         let mut answer = timeout(TIMEOUT, exchange).await.ok()??;
@@ -90,8 +89,8 @@ impl Worker {
         Some(answer)
     }
 
-    /// Answers another node's exchange.
-    pub(crate) async fn on_purges(&self, body: Payload) -> Result<HttpResponse, Problem> {
+    /// Answers an [`OwnerCall::Purges`] of a node that has been admitted.
+    pub async fn on_purges(&self, body: Payload) -> Result<HttpResponse, Problem> {
         let json = timeout(TIMEOUT, body.to_bytes_limited(MAX_MESSAGE)).await.ok().and_then(|read| read.ok()?.ok());
         let message = json.and_then(|json| serde_json::from_slice::<PurgeMessage>(&json).ok());
         let mut message = message.ok_or_else(|| Problem::new(StatusCode::BAD_REQUEST, "malformed", "The body is not a list of purges."))?;

@@ -10,12 +10,11 @@ use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_cache as cache;
 use gossip_cdn_http as http;
-use gossip_cdn_runtime::gossip;
+use gossip_cdn_runtime::gossip::{self, PeerContext};
+use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_s3 as s3;
 use gossip_cdn_server::guard::{self, Guards};
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::metrics::RequestKind;
-use gossip_cdn_server::request::note;
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 
@@ -30,8 +29,8 @@ pub(super) async fn route(
     request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
-    if cache::is_from_node(request.request()) || request.path() == sharing::PATH && gossip::caller_of(request.request()).is_some() {
-        return Box::pin(serve_own_node(worker, &https, request)).await;
+    if let Some(call) = gossip::owner_call_of(request.request()) {
+        return Box::pin(serve_own_node(call, worker, &https, request)).await;
     }
     if request.conn_data::<Relayed>().is_some() && !Box::pin(is_between_nodes(request.request())).await {
         return Ok(request.error_response(Problem::new(
@@ -92,13 +91,23 @@ fn check_api_host(request: &HttpRequest, guards: &Guards, worker: &cache::Worker
 }
 
 /// Answers what only the nodes of one owner ask each other.
-async fn serve_own_node(worker: Data<cache::Worker>, https: &Https, mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
-    let (body, (request, _)) = (request.extract::<Payload>().await?, request.into_parts());
-    let (operation, answer) = match request.path() {
-        sharing::PATH => ("certificates", sharing::answer(&request, body, https.certificates.as_deref()).await),
-        _ => ("cache", cache::serve_node(worker, &request, body).await),
+async fn serve_own_node(
+    call: OwnerCall,
+    worker: Data<cache::Worker>,
+    https: &Https,
+    mut request: ServiceRequest,
+) -> actix_web::Result<ServiceResponse> {
+    let peers = request.extract::<Data<PeerContext>>().await?;
+    let body = request.extract::<Payload>().await?;
+    let (request, _) = request.into_parts();
+    let answer = match peers.admit(call, &request).await {
+        Ok(caller) => match call {
+            OwnerCall::Cache => cache::answer_as_home(worker, &request, caller).await,
+            OwnerCall::Purges => worker.on_purges(body).await,
+            OwnerCall::Certificates => sharing::answer(body, https.certificates.as_deref()).await,
+        },
+        Err(refusal) => Err(refusal),
     };
-    note(&request, |details| details.kind = RequestKind { api: "peer", operation });
     Ok(ServiceResponse::new(request, answer.unwrap_or_else(HttpResponse::from_error)))
 }
 

@@ -10,6 +10,7 @@
 //! 4. Payload bytes go from the store to the network without passing through the protocol core. A thread of the
 //!    blocking pool reads them, at most `PIECES` chunks ahead of the receiver (backpressure). A receiver that falls
 //!    below the minimum rate ([`Pace`]) is disconnected, which frees the thread and the buffers for other transfers.
+//! 5. The daemon answers the calls in [`crate::owner_calls`], but only after [`PeerContext::admit`] has checked them.
 
 mod bodies;
 mod enrolment;
@@ -31,6 +32,7 @@ use bodies::{Bodies, Share};
 use futures_util::{Stream, stream};
 use gossip_cdn_platform::stream::Stream as Connection;
 use gossip_cdn_platform::tls;
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version};
@@ -38,7 +40,8 @@ use gossip_cdn_protocol::{BlobId, NodeId};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::identify;
+use gossip_cdn_server::request::metrics::RequestKind;
+use gossip_cdn_server::request::{identify, note};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::{PayloadReader, Store};
 use handshakes::Handshakes;
@@ -50,6 +53,7 @@ use tokio::time::timeout_at;
 
 use crate::driver::Handle;
 use crate::enrolment::{BEGIN, PROVE, Password};
+use crate::owner_calls::{OwnerCall, version_in};
 use crate::peers::{Pace, frame_head};
 
 /// How much of an encoded payload goes to the network at once.
@@ -87,6 +91,24 @@ impl PeerContext {
     /// Whether to answer a TLS hello from that address with this node's key.
     pub fn shakes_hands(&self, from: Option<SocketAddr>) -> bool {
         !self.is_closed || from.is_none_or(|from| self.handshakes.admit(from.ip()))
+    }
+
+    /// Checks a call between the nodes of one owner, and returns the caller. Fails with 403 unless the caller is a member
+    /// that may make the call, and then with 426 if its protocol version is incompatible.
+    pub async fn admit(&self, call: OwnerCall, request: &HttpRequest) -> Result<Target, Problem> {
+        let row = call.row();
+        note(request, |details| details.kind = RequestKind { api: "peer", operation: row.operation });
+        let refusal = || errors::other_owner(row.refusal);
+        if row.needs_closed_network && !self.is_closed {
+            return Err(refusal());
+        }
+        let key = caller_of(request).ok_or_else(refusal)?;
+        let Ok(Some(caller)) = self.driver.own_caller(key).await else { return Err(refusal()) };
+        identify(request, (Client::Node(key), None));
+        let version =
+            version_in(request.query_string()).ok_or_else(|| malformed(request.head(), self, &"the query has no protocol version"))?;
+        compatible(request.head(), self, version)?;
+        Ok(caller)
     }
 
     /// Makes a context for the node of that store.
@@ -137,6 +159,11 @@ struct Caller(NodeId);
 /// The node that sends a request, if it is one.
 pub fn caller_of(request: &HttpRequest) -> Option<NodeId> {
     request.conn_data::<Caller>().map(|caller| caller.0)
+}
+
+/// The call between the nodes of one owner that a request makes, if a node has sent it.
+pub fn owner_call_of(request: &HttpRequest) -> Option<OwnerCall> {
+    caller_of(request).and_then(|_| OwnerCall::at(request.path()))
 }
 
 /// Exempts the client's address from the limit on handshakes, because the client has proved that it is the operator.
@@ -227,16 +254,22 @@ fn ours<T>(request: &RequestHead, context: &PeerContext, Caller(caller): Caller,
         Err((_, Some(head))) => (head.version, head.cluster.clone()),
         Err((fault, None)) => return Err(malformed(request, context, fault)),
     };
-    let refusal = if let Err(error) = check_version(version) {
-        Refusal::Incompatible(error)
-    } else if cluster != context.cluster {
-        Refusal::OtherCluster { ours: context.cluster.clone(), theirs: cluster }
-    } else {
-        let message = message.map_err(|(fault, _)| malformed(request, context, &fault))?;
-        return Ok(Envelope { sender: caller, ..message });
-    };
+    compatible(request, context, version)?;
+    if cluster != context.cluster {
+        return Err(foreign(request, context, &Refusal::OtherCluster { ours: context.cluster.clone(), theirs: cluster }));
+    }
+    let message = message.map_err(|(fault, _)| malformed(request, context, &fault))?;
+    Ok(Envelope { sender: caller, ..message })
+}
+
+/// Checks the protocol version of a caller.
+fn compatible(request: &RequestHead, context: &PeerContext, version: u32) -> Result<(), Problem> {
+    check_version(version).map_err(|error| foreign(request, context, &Refusal::Incompatible(error)))
+}
+
+fn foreign(request: &RequestHead, context: &PeerContext, refusal: &Refusal) -> Problem {
     context.strangers.count(request, Misbehaviour::Foreign);
-    Err(errors::refused(&refusal))
+    errors::refused(refusal)
 }
 
 fn malformed(request: &RequestHead, context: &PeerContext, fault: &dyn std::fmt::Display) -> Problem {

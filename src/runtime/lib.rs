@@ -5,6 +5,7 @@
 //! | [`driver`] | the event loop: passes inputs to the core and performs its outputs |
 //! | [`peers`] | outgoing calls to other nodes, payload transfers, heartbeats on the local network |
 //! | [`gossip`] | incoming calls from other nodes: the routes under `/gossip/` |
+//! | [`owner_calls`] | the table of the calls between the nodes of one owner: cache, purges, certificates |
 //! | [`relays`] | connections to nodes behind NAT, through other members |
 //! | [`enrolment`] | how a new node gets an invitation with the root key |
 //!
@@ -13,5 +14,6 @@
 pub mod driver;
 pub mod enrolment;
 pub mod gossip;
+pub mod owner_calls;
 pub mod peers;
 pub mod relays;

@@ -57,6 +57,7 @@ pub use self::enrolment::{EnrolmentError, ask_for_invitation};
 pub use self::remote_payload::RemotePayload;
 pub use self::remote_reader::RemoteReader;
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
+use crate::owner_calls::OwnerCall;
 use crate::relays::Routes;
 
 /// Largest status that a node may send, in bytes. A guess: it has some 5 KB, and more with every peer that misbehaved.
@@ -147,9 +148,9 @@ impl Peers {
         request
     }
 
-    /// A request outside the protocol core, such as one of the HTTP cache, for a path at another node.
-    pub fn request(&self, method: Method, from: NodeId, to: &Target, path: &str) -> ClientRequest {
-        self.homes.request(method, from, to, path).no_decompress()
+    /// The request for a call to another node of the same owner. The caller adds the headers and the body.
+    pub fn request(&self, method: Method, from: NodeId, to: &Target, call: OwnerCall) -> ClientRequest {
+        self.homes.request(method, from, to, &call.path_and_query()).no_decompress()
     }
 
     /// Whether a node answers, and is neither about to stop nor catching up after its start.

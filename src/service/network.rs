@@ -70,14 +70,6 @@ impl Service {
         Ok(members.await?)
     }
 
-    /// The node that has connected with that key, if it belongs to this node's owner.
-    pub async fn own_caller(&self, key: NodeId) -> Result<Option<Target>, Error> {
-        let target = self.driver.look(move |node, _| {
-            node.member_with(key).ok().filter(|id| node.membership().is_own(*id)).and_then(|id| node.membership().target(id))
-        });
-        Ok(target.await?)
-    }
-
     /// Another live node of this node's owner that has the payload of a blob's winner.
     pub async fn own_holder(&self, blob: BlobId) -> Result<Option<(NodeId, Target)>, Error> {
         for holder in self.driver.holders(blob).await?.into_iter().flat_map(|found| found.holders) {

@@ -8,6 +8,7 @@ pub(crate) mod keys;
 pub(crate) mod locking;
 mod logins;
 mod matrix;
+mod owner_calls;
 mod owners;
 mod plain_keys;
 mod pools;

@@ -8,12 +8,12 @@
 
 use std::time::Duration;
 
-use actix_web::web::{Data, Payload};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::HttpResponse;
+use actix_web::web::Payload;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
 use gossip_cdn_protocol::calls::Target;
-use gossip_cdn_runtime::gossip;
+use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::jobs::rank;
@@ -22,8 +22,6 @@ use tokio::time::timeout;
 
 use super::Certificates;
 
-/// The path at which nodes ask each other.
-pub(crate) const PATH: &str = "/gossip/certificates";
 /// The largest message, in bytes.
 const MAX_MESSAGE: usize = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,19 +49,15 @@ pub(super) struct Answer {
 pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answer, bool)> {
     let me = service.id();
     let ask = async |target: Target| {
-        let mut response = service.peers.request(Method::POST, me, &target, PATH).send_json(question).await.ok()?;
+        let mut response = service.peers.request(Method::POST, me, &target, OwnerCall::Certificates).send_json(question).await.ok()?;
         Some((response.json::<Answer>().limit(MAX_MESSAGE).await.ok()?, rank(&question.name, target.id?) > rank(&question.name, me)))
     };
     let others = if service.settings.is_locked { service.own_nodes(None).await.unwrap_or_default() } else { Vec::new() };
     join_all(others.into_iter().map(|target| timeout(TIMEOUT, ask(target)))).await.into_iter().flatten().flatten().collect()
 }
 
-/// Answers another node.
-pub(crate) async fn answer(request: &HttpRequest, body: Payload, certificates: Option<&Certificates>) -> Result<HttpResponse, Problem> {
-    let refusal =
-        || Problem::new(StatusCode::FORBIDDEN, "other-owner", "Only the nodes of one owner in a closed network share certificates.");
-    let service = request.app_data::<Data<Service>>().filter(|service| service.settings.is_locked).ok_or_else(refusal)?;
-    service.own_caller(gossip::caller_of(request).ok_or_else(refusal)?).await.ok().flatten().ok_or_else(refusal)?;
+/// Answers an [`OwnerCall::Certificates`] of a node that has been admitted.
+pub(crate) async fn answer(body: Payload, certificates: Option<&Certificates>) -> Result<HttpResponse, Problem> {
     let json = timeout(TIMEOUT, body.to_bytes_limited(MAX_MESSAGE)).await.ok().and_then(|read| read.ok()?.ok());
     let answer = json.and_then(|json| certificates?.answer(&serde_json::from_slice(&json).ok()?));
     let unknown =

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
@@ -320,6 +321,15 @@ impl Handle {
     /// Whether this node trusts the member with that key; an error if no member has it.
     pub async fn trusts(&self, key: NodeId) -> Result<Result<bool, NotAdmitted>, Stopped> {
         self.look(move |node, _| node.member_with(key).map(|id| node.membership().trusts(id))).await
+    }
+
+    /// The node that has connected with that key, if it is a member and belongs to this node's owner.
+    pub(crate) async fn own_caller(&self, key: NodeId) -> Result<Option<Target>, Stopped> {
+        self.look(move |node, _| {
+            let id = node.member_with(key).ok().filter(|id| node.membership().is_own(*id))?;
+            node.membership().target(id)
+        })
+        .await
     }
 
     /// Moves this node from its history to the one with that id, durably.

@@ -35,6 +35,11 @@ pub(super) fn no_node() -> Problem {
     Problem::new(StatusCode::FORBIDDEN, "no-node", detail)
 }
 
+/// The caller may not make a call that is only for the nodes of this node's owner.
+pub(super) fn other_owner(detail: &'static str) -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, "other-owner", detail)
+}
+
 /// A new node asks for an invitation, but this node has no root key.
 pub(super) fn no_root_key() -> Problem {
     let detail = "That node has no root key. Restart it with the same root key, or join with an invitation from `gossip-cdn invite`.";
