@@ -11,6 +11,7 @@
 pub(crate) mod may;
 mod watched;
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
@@ -23,6 +24,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::headers::{entity_tag, etag_of};
 use gossip_cdn_schema::keys::is_folder;
+use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::request::authorization::{credential, possible_credentials};
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
@@ -32,9 +34,9 @@ use gossip_cdn_service::{Error, Service};
 
 use self::may::Target as _;
 pub(crate) use self::watched::Watched;
-use crate::blobs::download::{self, is_set};
-use crate::buckets::keys::KeyPath;
 use crate::errors::problem;
+use crate::key_path::KeyPath;
+use crate::syntax::flags::is_set;
 
 /// The routes that need no right, and do not declare that themselves: health checks and the description of the API.
 const OPEN: [&str; 3] = ["/healthz", "/openapi.json", "/readyz"];
@@ -99,7 +101,7 @@ pub(crate) fn check(request: &HttpRequest, right: Right, resource: Resource<'_>)
 pub(crate) async fn check_fresh(request: &HttpRequest, right: Right, resource: Resource<'_>) -> Result<(), Error> {
     let (service, principal, freshness) = (service_of(request)?, principal(request), freshness(request));
     let (exposure, prefetch) = match right == Right::Read && request.method() == Method::GET {
-        true => service.authorize_download(&principal, &freshness, resource, |size| download::only_range(request, size)).await?,
+        true => service.authorize_download(&principal, &freshness, resource, |size| only_range(request, size)).await?,
         false => (service.authorize_fresh(&principal, &freshness, right, resource).await?, None),
     };
     prefetch.map(|prefetch| request.extensions_mut().insert(prefetch));
@@ -247,6 +249,11 @@ pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> bool {
     let is_root_token = |credential: &str| is_bearer && credential.split_once(':').is_some_and(|(id, _)| is_root_id(id));
     let address = request::sender_of(request).address;
     possible_credentials(request.headers()).any(|credential| is_root_token(&credential) || service.is_own_key(&credential, address))
+}
+
+/// The range that a request names in a payload of that size, if it names exactly one.
+fn only_range(request: &HttpRequest, size: u64) -> Option<Range<u64>> {
+    if let Selection::Part(part) = select(request.headers().get(header::RANGE)?.to_str().ok()?, size) { Some(part) } else { None }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io;
 
 use actix_multipart::MultipartError;
 use actix_web::error::PayloadError;
+use actix_web::http::header::{self, HeaderMap};
 use actix_web::web::Json;
 use actix_web::{FromRequest, HttpRequest, dev};
 use futures_util::StreamExt as _;
@@ -17,7 +18,6 @@ use gossip_cdn_service::Error;
 use serde::de::DeserializeOwned;
 
 use crate::auth::service_of;
-use crate::blobs::upload::content_length;
 use crate::errors::HttpError;
 
 /// Most bytes that may follow the last part of a form.
@@ -76,4 +76,9 @@ pub(crate) fn bad_form(error: MultipartError, client_timeout: ClientTimeout) -> 
     } else {
         Error::Invalid("bad-form", format!("The form cannot be read: {error}."))
     }
+}
+
+/// The length of the body that a request announces.
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }

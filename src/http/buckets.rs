@@ -1,6 +1,5 @@
 //! The JSON API for buckets: it lists, creates and removes buckets, lists their keys, and changes their settings.
 
-pub(crate) mod keys;
 pub(crate) mod objects;
 pub(crate) mod versions;
 

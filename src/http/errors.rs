@@ -8,8 +8,11 @@ use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::{Error, ErrorKind};
 
-use crate::blobs::download;
 use crate::{HINT, State};
+
+/// The headers that a script of another origin may read.
+pub(crate) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \
+                                  Repr-Digest, Server-Timing, Version, X-Request-Id";
 
 /// The error of a route. Every error of the service converts to it.
 #[derive(Debug)]
@@ -55,9 +58,14 @@ pub(crate) fn problem(error: &Error) -> Problem {
     error.cause().into_iter().fold(problem, Problem::private)
 }
 
+/// Lets scripts of other origins read the error.
+pub(crate) fn shared(error: Error) -> HttpError {
+    HttpError(problem(&error).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED))
+}
+
 /// The response for an error before the route runs. Scripts of other origins may read it if the path names a payload.
 pub(crate) fn of_request(request: &HttpRequest, error: Error) -> HttpError {
-    if is_payload(request.path()) { download::shared(error) } else { error.into() }
+    if is_payload(request.path()) { shared(error) } else { error.into() }
 }
 
 /// Refuses an upload or a message whose body may have been read only in part.

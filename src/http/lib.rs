@@ -15,7 +15,7 @@
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the console |
 //! | `operations` | the labels of a request in the metrics |
-//! | `syntax` | header fields: multipart ranges, digests, content negotiation |
+//! | `key_path`, `syntax` | the bucket and key in a path; header fields and query flags |
 
 mod admin;
 mod auth;
@@ -23,6 +23,7 @@ mod blobs;
 mod body;
 mod buckets;
 mod errors;
+mod key_path;
 mod links;
 mod messages;
 mod operations;
@@ -62,8 +63,8 @@ use self::admin::{
     sites, status,
 };
 use self::blobs::{delete, download, holders, list, upload, versions};
-use self::buckets::keys::KeyPath;
 use self::buckets::objects;
+use self::key_path::KeyPath;
 pub use self::operations::note_kind;
 pub use self::origins::serve_origin;
 pub use self::site::Site;

@@ -22,8 +22,9 @@ use crate::NO_STORE;
 use crate::auth;
 use crate::auth::may::{MayAdmin, MayCreate, MayRead};
 use crate::blobs::list::page_limit;
-use crate::blobs::upload::{content_length, content_type};
+use crate::blobs::upload::content_type;
 use crate::body;
+use crate::body::content_length;
 use crate::errors::{HttpError, refuse_upload};
 
 /// How long a client waits for the delivery by default.

@@ -12,7 +12,7 @@ use gossip_cdn_server::request::metrics::{self, RequestKind};
 use gossip_cdn_server::request::note;
 
 use crate::auth::service_of;
-use crate::buckets::keys::KeyPath;
+use crate::key_path::KeyPath;
 
 /// Labels a request to the native API, or a call from another node.
 pub fn note_kind(request: &HttpRequest) {

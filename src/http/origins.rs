@@ -10,7 +10,7 @@ use gossip_cdn_cache::{Origin, Worker};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
 use gossip_cdn_schema::cache::{CacheResponse, OriginResponse, PurgeResponse};
-use gossip_cdn_server::exposition::Samples;
+use gossip_cdn_server::exposition::{Samples, register_gauges};
 use gossip_cdn_server::request::{self, Action, metrics};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
@@ -115,5 +115,5 @@ pub(crate) fn register(registry: &mut Registry, CacheResponse { bytes, items, or
         ("http_cache_size_bytes", "Size of the HTTP cache on the disk", *bytes),
         ("http_cache_items", "URLs in the HTTP cache, plus the slices of large bodies", *items as u64),
     ];
-    crate::admin::metrics::register_gauges(registry, &gauges);
+    register_gauges(registry, &gauges);
 }

@@ -19,7 +19,6 @@ use gossip_cdn_server::page::{Page, Text};
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{Anybody, MayRead};
-use crate::blobs::list::describe;
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
@@ -76,7 +75,7 @@ async fn content(service: &Service, origin: &str) -> Result<String, Error> {
     let overview = service.overview(NEWEST).await?;
     let now = (service.wall)();
     let blobs: Vec<BlobResponse> =
-        overview.newest.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
+        overview.newest.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(origin, *blob, record, now)).collect();
     let parts = [
         head(&overview.status, overview.blobs),
         if service.settings.is_exposed { EXPOSED.to_owned() } else { String::new() },

@@ -29,10 +29,11 @@ use tokio::time::Instant;
 pub use self::hosts::Site;
 use crate::auth;
 use crate::auth::may::Target as _;
-use crate::blobs::download::{self, DownloadQuery, is_set};
+use crate::blobs::download::{self, DownloadQuery};
 use crate::blobs::holders::qr_code;
-use crate::buckets::keys::KeyPath;
+use crate::key_path::KeyPath;
 use crate::syntax::accept;
+use crate::syntax::flags::is_set;
 
 /// The query of a folder.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_model::{BlobId, Payload, Stamp, Version, VersionId, WallTime};
+use gossip_cdn_model::{BlobId, Payload, Record, Stamp, Version, VersionId, WallTime};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -186,6 +186,12 @@ impl BlobResponse {
             deleted: version.content.is_tombstone(),
             ..Self::new(origin, blob, version.id(), version.content.payload(), now)
         }
+    }
+
+    /// Describes the winner of a blob. Every stored record has one.
+    pub fn of_record(origin: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<Self> {
+        let winner = record.winner()?;
+        Some(Self::of_version(origin, blob, winner, now).conflict(record.versions().len() > 1))
     }
 
     /// Sets whether it has concurrent versions.

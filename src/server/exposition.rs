@@ -5,12 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
+use std::sync::atomic::AtomicU64;
 
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::problem::Problem;
@@ -51,6 +53,15 @@ impl EncodeMetric for Samples {
             Self::Counters(_) => MetricType::Counter,
             Self::Histograms(_) => MetricType::Histogram,
         }
+    }
+}
+
+/// Adds gauges without labels. Each has a name, a description and a value.
+pub fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
+    for &(name, help, value) in gauges {
+        let gauge = Gauge::<u64, AtomicU64>::default();
+        gauge.set(value);
+        registry.register(name, help, gauge);
     }
 }
 

@@ -20,9 +20,9 @@ use serde::Deserialize;
 
 use crate::NO_STORE;
 use crate::auth::may::MayRead;
-use crate::blobs::download::is_set;
 use crate::errors::HttpError;
 use crate::links::origin_of;
+use crate::syntax::flags::is_set;
 
 /// How many pages of records one request checks.
 const PAGES: usize = 64;

@@ -18,7 +18,7 @@ use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Misbehaviour, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::{MemberState, NodeId, wire};
 use gossip_cdn_server::endpoints::Ready;
-use gossip_cdn_server::exposition::{self, Samples};
+use gossip_cdn_server::exposition::{self, Samples, register_gauges};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
 use gossip_cdn_service::admin::{self, NodeSnapshot, StoreSnapshot};
 use gossip_cdn_service::blobs::Counts;
@@ -205,14 +205,6 @@ fn history(registry: &mut Registry, history: &HistoryStatus) {
         ("payloads_pinned", "Payloads kept for writes that are not decided yet", history.pins as u64),
     ];
     register_gauges(registry, &shown);
-}
-
-pub(crate) fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
-    for &(name, help, value) in gauges {
-        let gauge = Gauge::<u64, AtomicU64>::default();
-        gauge.set(value);
-        registry.register(name, help, gauge);
-    }
 }
 
 /// The counters of the core and the store.

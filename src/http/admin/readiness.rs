@@ -11,8 +11,8 @@ use gossip_cdn_server::endpoints::{self, Ready};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::blobs::download::is_set;
 use crate::errors::HttpError;
+use crate::syntax::flags::is_set;
 
 /// What to check.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]

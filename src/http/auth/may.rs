@@ -15,8 +15,8 @@ use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
 
 use super::{allow, check, check_fresh, principal};
-use crate::buckets::keys::{KeyPath, bucket_name};
 use crate::errors::HttpError;
+use crate::key_path::{KeyPath, bucket_name};
 
 /// Proves that the client has a right on a target. `RIGHT` is an index into [`Right::ALL`].
 pub(crate) struct May<const RIGHT: usize, T>(pub(crate) T);

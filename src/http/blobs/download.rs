@@ -37,9 +37,10 @@ use tokio::time::Instant;
 
 use crate::auth::may::{Anybody, May, MayRead};
 use crate::auth::{carried_link, freshness, link_query, principal};
-use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
-use crate::errors::{HttpError, other_name};
+use crate::blobs::headers::{self, Subject, media_type, timing};
+use crate::errors::{HttpError, other_name, shared};
 use crate::syntax::byteranges::Framing;
+use crate::syntax::flags::is_set;
 use crate::syntax::{accept, digests, disposition};
 
 /// The bytes were here.
@@ -135,11 +136,6 @@ pub(crate) async fn index(May(blob): MayRead<BlobId>, request: HttpRequest, serv
         .insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'"))
         .insert_header((header::CACHE_CONTROL, "no-cache"))
         .body(page))
-}
-
-/// Lets scripts of other origins read the error.
-pub(crate) fn shared(error: Error) -> HttpError {
-    HttpError(crate::errors::problem(&error).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED))
 }
 
 /// Handles the CORS preflight request, which allows cross-origin conditional and range requests.
@@ -329,16 +325,6 @@ fn answer_digest(answer: &mut HttpResponseBuilder, request: &HttpRequest, payloa
     }
 }
 
-/// `?download`, `?download=1`; not `?download=false`.
-pub(crate) fn is_set(value: &str) -> bool {
-    !matches!(value, "0" | "false" | "no")
-}
-
-/// The range that a request names in a payload of that size, if it names exactly one.
-pub(crate) fn only_range(request: &HttpRequest, size: u64) -> Option<Range<u64>> {
-    if let Selection::Part(part) = select(request.headers().get(header::RANGE)?.to_str().ok()?, size) { Some(part) } else { None }
-}
-
 /// The requested parts; none if the client gets the whole.
 fn parts_of(headers: &HeaderMap, payload: &Payload) -> Result<Vec<Range<u64>>, Error> {
     let Some(value) = headers.get(header::RANGE).and_then(|value| value.to_str().ok()) else { return Ok(Vec::new()) };
@@ -388,15 +374,4 @@ fn head(request: &HttpRequest, service: &Service, subject: Subject<'_>, started:
     // Announces the length without reading any byte. For a `HEAD` too, actix-web reads the body to its end and throws
     // it away (findings/actix-web-head-makes-the-body.sh), so this body is empty.
     Ok(answer.body(SizedStream::new(subject.payload.size, stream::empty::<std::io::Result<Bytes>>())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_flag_is_set_unless_it_says_no() {
-        assert!(is_set("") && is_set("1") && is_set("true"));
-        assert!(!is_set("0") && !is_set("false"));
-    }
 }

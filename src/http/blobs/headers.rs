@@ -18,12 +18,10 @@ use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::media::BYTES;
 use gossip_cdn_service::objects::served_headers;
 
+use crate::errors::EXPOSED;
 use crate::syntax::digests;
 use crate::syntax::disposition::{self, readable};
 
-/// The headers that a script of another origin may read.
-pub(crate) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \
-                                  Repr-Digest, Server-Timing, Version, X-Request-Id";
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 const BLOB: HeaderName = HeaderName::from_static("blob");
 const VERSION: HeaderName = HeaderName::from_static("version");

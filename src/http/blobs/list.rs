@@ -2,16 +2,15 @@
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_protocol::{BlobId, Record, WallTime};
 use gossip_cdn_schema::blobs::{BlobResponse, Page};
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{ListQuery, Order, Which};
 use serde::Deserialize;
 
 use crate::auth::may::MayRead;
-use crate::blobs::download::is_set;
 use crate::errors::HttpError;
 use crate::links::origin_of;
+use crate::syntax::flags::is_set;
 
 /// Entries of a page by default.
 const LIMIT: usize = 100;
@@ -55,7 +54,7 @@ pub(crate) async fn list(
     let page = service.list_blobs(&query)?;
     let origin = origin_of(&request, &service.settings);
     let now = (service.wall)();
-    let mut blobs: Vec<_> = page.entries.iter().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
+    let mut blobs: Vec<_> = page.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(&origin, *blob, record, now)).collect();
     if is_counted {
         let counts = service.count_copies(&page).await?;
         for (blob, count) in blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts) {
@@ -63,12 +62,6 @@ pub(crate) async fn list(
         }
     }
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
-}
-
-/// Describes the winner of a blob. Every stored record has one.
-pub(crate) fn describe(origin: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<BlobResponse> {
-    let winner = record.winner()?;
-    Some(BlobResponse::of_version(origin, blob, winner, now).conflict(record.versions().len() > 1))
 }
 
 fn query(params: ListParams) -> Result<ListQuery, Error> {

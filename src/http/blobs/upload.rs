@@ -271,10 +271,10 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     };
     let author = auth::principal(request);
 
-    let length = content_length(headers).unwrap_or_default();
+    let length = body::content_length(headers).unwrap_or_default();
     service.blobs.check_size(length)?;
     let quotas = &service.blobs.quotas;
-    let mut meter = quotas.meter(&author, content_length(headers), || Some(quotas.demand_of(target.object.as_deref()?))).await?;
+    let mut meter = quotas.meter(&author, body::content_length(headers), || Some(quotas.demand_of(target.object.as_deref()?))).await?;
     let permit = service.blobs.admit(client_of(request), length).await?;
     let client_timeout = service.settings.client_timeout;
     let bytes = body.clone().map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
@@ -304,7 +304,7 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     let author = auth::principal(request);
     // The length of a form is more than that of its files.
     let mut meter = service.blobs.quotas.meter(&author, None, || None).await?;
-    let permit = service.blobs.admit(client_of(request), content_length(headers).unwrap_or_default()).await?;
+    let permit = service.blobs.admit(client_of(request), body::content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body.clone() } else { body.clone().digested() };
     let arrived = files(service, Multipart::new(headers, body.clone()), &mut meter, &unnamed, &author).await?;
@@ -457,10 +457,6 @@ fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
 fn refuse_coding(headers: &HeaderMap) -> Result<(), Error> {
     let codings = headers.get_all(header::CONTENT_ENCODING).flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     if codings.into_iter().all(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"identity")) { Ok(()) } else { Err(Error::ContentCoding) }
-}
-
-pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
 pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Error> {

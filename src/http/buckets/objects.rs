@@ -16,8 +16,8 @@ use gossip_cdn_service::{Error, Service, objects};
 use crate::auth::may::{Anybody, May, MayCreate, MayDelete, MayRead, Target as _};
 use crate::blobs::download::{self, DownloadQuery, StaleQuery};
 use crate::blobs::upload::{Target, Upload, UploadQuery};
-use crate::buckets::keys::KeyPath;
-use crate::errors::HttpError;
+use crate::errors::{self, HttpError};
+use crate::key_path::KeyPath;
 use crate::site::{self, FolderQuery};
 
 /// The path of these routes in the OpenAPI description.
@@ -57,7 +57,7 @@ pub(crate) fn read_bucket() -> Route {
 }
 
 async fn read(May(path): MayRead<KeyPath>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    site::answer(&request, &service, &path, ContentPolicy::Sandbox).await.map_err(download::shared)
+    site::answer(&request, &service, &path, ContentPolicy::Sandbox).await.map_err(errors::shared)
 }
 
 /// Handles the CORS preflight request, which allows cross-origin conditional and range requests.

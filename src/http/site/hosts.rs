@@ -30,8 +30,8 @@ use tokio::time::Instant;
 
 use crate::auth::may::Target as _;
 use crate::blobs::download::{self, DownloadQuery};
-use crate::buckets::keys::KeyPath;
-use crate::errors::HttpError;
+use crate::errors::{self, HttpError};
+use crate::key_path::KeyPath;
 use crate::{auth, operations, page};
 
 /// A request to the name of a bucket.
@@ -86,12 +86,12 @@ impl<'request> Site<'request> {
             let answer = Box::pin(self.plain(&path)).await;
             // A miss or a refusal has passed a barrier, which may have brought the first release.
             if answer.is_ok() || !service.has_releases(&name.bucket)? {
-                let mut answer = answer.unwrap_or_else(|error| HttpResponse::from_error(download::shared(error)));
+                let mut answer = answer.unwrap_or_else(|error| HttpResponse::from_error(errors::shared(error)));
                 auth::finish(request, &mut answer);
                 return Ok(answer);
             }
         }
-        self.released(&path).await.map_err(download::shared)
+        self.released(&path).await.map_err(errors::shared)
     }
 
     /// Serves the objects of a bucket, as far as the client may read them.
@@ -150,7 +150,7 @@ impl<'request> Site<'request> {
                     answer => Some(answer),
                 };
                 if let Some(answer) = answer {
-                    let answer = answer.unwrap_or_else(|error| HttpResponse::from_error(download::shared(error)));
+                    let answer = answer.unwrap_or_else(|error| HttpResponse::from_error(errors::shared(error)));
                     return Ok(with_headers(answer, &release.rules, &path.key, &route));
                 }
             }

@@ -18,7 +18,7 @@ use gossip_cdn_service::{Error, Service, media};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
 use crate::auth;
-use crate::buckets::keys::KeyPath;
+use crate::key_path::KeyPath;
 
 /// Most entries of one page.
 const LIMIT: usize = 1000;

@@ -28,7 +28,7 @@ use rawzip::time::UtcDateTime;
 use tokio::sync::mpsc;
 
 use crate::auth;
-use crate::buckets::keys::KeyPath;
+use crate::key_path::KeyPath;
 use crate::syntax::disposition::content_disposition;
 
 /// Most files of one archive.
