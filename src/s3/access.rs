@@ -26,8 +26,7 @@ pub(crate) mod sigv2;
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_server::request::{Action, note};
-use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Denial, Exposure, Principal, Resource};
+use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Exposure, Principal, Resource};
 use gossip_cdn_service::barriers::Freshness;
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
@@ -35,7 +34,7 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
-use super::errors::{ApiError, api_error};
+use super::errors::{ApiError, api_error, refusal};
 use super::{Api, Call, conditions, declared, forward, parameters, validation, xml};
 
 /// The only operations that a client without a key may call. What they ask for must also be public.
@@ -202,12 +201,4 @@ impl Call {
         let host = if names_bucket || self.service.settings.is_locked { Ok(()) } else { guards.hosts.check(head) };
         host.and_then(|()| guards.origins.check(head)).map_err(|problem| api_error!(AccessDenied, "{problem}"))
     }
-}
-
-/// Converts an error of the access check. The usual advice to send a key with curl is of no use to an S3 client.
-pub(super) fn refusal(error: Error) -> ApiError {
-    if matches!(error, Error::Denied(Denial::NoKey)) {
-        return api_error!(AccessDenied, "This request must be signed with an access key.");
-    }
-    error.into()
 }

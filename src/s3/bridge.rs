@@ -1,22 +1,22 @@
 //! Converts requests and responses between actix-web and the `s3s` crate, which implements the S3 wire protocol. The
 //! two depend on different versions of the `http` crate.
 
+mod frames;
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::{io, iter};
 
+use actix_web::HttpResponse;
 use actix_web::body::SizedStream;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
-use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::object::HEADERS;
-use gossip_cdn_schema::headers::ONE_COPY;
 use gossip_cdn_server::body::{Body, GivenUp};
-use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request;
 use gossip_cdn_server::request::metrics::{self, RequestKind};
@@ -27,13 +27,14 @@ use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
 use send_wrapper::SendWrapper;
 
+use self::frames::Reframer;
 use super::access::sigv2;
 use super::checksums::NO_MEMORY;
 use super::errors::{ApiError, api_error, code_in};
-use super::frames::Reframer;
+use super::headers::finish;
 use super::write::form;
 use super::xml::MAX_XML;
-use super::{Api, Call, caching, validation};
+use super::{Api, Call, caching, marks, validation};
 
 /// Most bytes that `s3s` may hold until it has checked their signature. Clients sign frames of 64 KiB to 1 MiB.
 const MAX_BUFFERED: usize = 16 << 20;
@@ -52,7 +53,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
     let (service, guards, payload) = request.extract::<(Data<Service>, _, _)>().await?;
     let call = Rc::new(Call {
         request: request.request().clone(),
-        parameters: validation::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
+        parameters: marks::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
         body: Body::new(request.request(), payload, service.settings.client_timeout),
         xml: OnceCell::new(),
         service,
@@ -211,31 +212,4 @@ fn amended(call: &Call, xml: Bytes) -> Bytes {
     }
     // A parser would read a carriage return in a key as a line feed (XML 1.0 section 2.11).
     if xml.contains(&b'\r') { String::from_utf8_lossy(&xml).replace('\r', "&#13;").into() } else { xml }
-}
-
-/// Adds the headers that every answer has.
-pub(super) fn finish(call: &Call, answer: &mut HttpResponseBuilder, media_type: &str) {
-    protect(call, answer, media_type);
-    for (name, value) in call.told.borrow().iter() {
-        answer.insert_header((*name, value.as_str()));
-    }
-    answer.insert_header(("x-amz-request-id", request::id_of(&call.request)));
-    if call.copies.get() == Some(1) {
-        answer.insert_header(ONE_COPY);
-    }
-    answer.extensions_mut().insert(request::LowercaseHeaders);
-}
-
-/// Keeps the scripts in an object off the node's origin, and lets other origins read what is meant for them.
-fn protect(call: &Call, answer: &mut HttpResponseBuilder, media_type: &str) {
-    if let Some(policy) = ContentPolicy::Blob.header(media_type) {
-        answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
-    }
-    answer.insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }));
-    if call.is_shared.get() {
-        answer.insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, const { HeaderValue::from_static("*") }));
-        answer.insert_header((header::ACCESS_CONTROL_EXPOSE_HEADERS, const { HeaderValue::from_static("*") }));
-    } else {
-        answer.insert_header((header::CROSS_ORIGIN_RESOURCE_POLICY, const { HeaderValue::from_static("same-origin") }));
-    }
 }

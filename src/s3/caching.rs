@@ -14,7 +14,7 @@ use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::buckets::BucketConfig;
 
 use super::Call;
-use super::validation::bucket_in_host;
+use super::marks::bucket_in_host;
 
 /// The stored headers that control caching.
 pub(super) const CACHE_HEADERS: [&str; 2] = ["cache-control", "expires"];

@@ -4,13 +4,14 @@ use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::page::Text;
 use gossip_cdn_server::request;
+use gossip_cdn_service::auth::Denial;
 use gossip_cdn_service::{Error, ErrorKind};
 use http1::StatusCode;
 use s3s::dto::CopySource;
 use s3s::{S3Error, S3ErrorCode};
 
 use super::Call;
-use super::validation::is_for_other_service;
+use super::marks::is_for_other_service;
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -151,4 +152,12 @@ impl Call {
         error.set_request_id(request::id_of(&self.request));
         error
     }
+}
+
+/// Converts an error of the access check. The usual advice to send a key with curl is of no use to an S3 client.
+pub(super) fn refusal(error: Error) -> ApiError {
+    if matches!(error, Error::Denied(Denial::NoKey)) {
+        return api_error!(AccessDenied, "This request must be signed with an access key.");
+    }
+    error.into()
 }

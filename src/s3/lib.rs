@@ -12,8 +12,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `bridge`, `frames` | conversion between actix-web and `s3s` |
-//! | `validation`, `access`, `login` | request validation; signatures and access control; failed logins |
+//! | `bridge`, `headers` | conversion between actix-web and `s3s`; the headers of every response |
+//! | `marks`, `validation`, `access`, `login` | recognising and validating requests; signatures and access control; failed logins |
 //! | `parameters` | the headers, query parameters and XML elements that each operation understands |
 //! | `xml`, `caching` | digests of XML request bodies; what shared caches may store |
 //! | `buckets`, `list` | buckets with their ACLs, policies, CORS and lifecycle rules; lists of their keys |
@@ -33,9 +33,10 @@ mod conditions;
 mod copy;
 mod errors;
 mod forward;
-mod frames;
+mod headers;
 mod list;
 mod login;
+mod marks;
 mod multipart;
 mod parameters;
 mod read;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_store::{KeyQuery, ListedObject};
@@ -11,7 +12,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
-use super::read::tag;
 use super::{Answer, Call, forward, timestamp};
 
 /// Most entries of a page, as in S3.
@@ -208,4 +208,10 @@ pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipar
         }
     }
     Ok(S3Response::new(output))
+}
+
+/// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose hyphen tells clients
+/// that it is no MD5.
+fn tag(noted: Option<String>, hash: &ContentHash) -> dto::ETag {
+    dto::ETag::Strong(noted.unwrap_or_else(|| gossip_cdn_schema::headers::entity_tag(hash).trim_matches('"').to_owned()))
 }

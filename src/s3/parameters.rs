@@ -16,7 +16,7 @@ use actix_web::http::Method;
 
 use super::buckets::encryption;
 use super::errors::{ApiError, api_error};
-use super::{Call, validation};
+use super::{Call, marks};
 
 /// The beginning of the names of S3's headers.
 const AMZ: &str = "x-amz-";
@@ -126,7 +126,7 @@ fn is_s3_word(call: &Call, name: &str, value: &str) -> bool {
     }
     let is_word = name.len() > 2 && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
     let is_selector = value.is_empty() && name.len() > 2 && name.starts_with(|letter: char| letter.is_ascii_lowercase());
-    if call.request.method().is_safe() { is_selector && validation::has_s3_marks(&call.request) } else { is_word || is_selector }
+    if call.request.method().is_safe() { is_selector && marks::has_s3_marks(&call.request) } else { is_word || is_selector }
 }
 
 /// Checks the parameters that any operation may have.

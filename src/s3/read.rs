@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
+use gossip_cdn_protocol::Payload;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::checksum::Checksum;
 use gossip_cdn_protocol::model::object::parts::Part;
 use gossip_cdn_protocol::model::object::{HEADERS, Object};
-use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::objects::served_headers;
@@ -16,19 +16,11 @@ use http1::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Response, dto};
 use send_wrapper::SendWrapper;
 
-use super::access::refusal;
 use super::caching::{self, CACHE_HEADERS};
 use super::checksums::{KIND, with_checksum};
 use super::conditions::{is_modified, preconditions};
-use super::errors::{ApiError, api_error};
-use super::versions::version_id;
+use super::errors::{ApiError, api_error, refusal};
 use super::{Answer, Call, list, seconds, timestamp};
-
-/// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose hyphen tells clients
-/// that it is no MD5.
-pub(super) fn tag(noted: Option<String>, hash: &ContentHash) -> dto::ETag {
-    dto::ETag::Strong(noted.unwrap_or_else(|| gossip_cdn_schema::headers::entity_tag(hash).trim_matches('"').to_owned()))
-}
 
 pub(super) fn tag_of(payload: &Payload) -> dto::ETag {
     dto::ETag::Strong(payload.entity_tag())
@@ -47,6 +39,15 @@ pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&
 /// The same for a request that reads only the fields of the object.
 pub(super) async fn find_object(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Object, ApiError> {
     find(call, bucket, key, version).await?.payload.object().cloned().ok_or_else(ApiError::no_key)
+}
+
+/// Parses the version id of a request, and checks that its key can name an object. The empty key holds the settings,
+/// and a key with a zero byte could name an archived version.
+pub(super) fn version_id(key: &str, version: Option<&str>) -> Result<Option<ObjectVersionId>, ApiError> {
+    if key.is_empty() || key.contains('\0') {
+        return Err(api_error!(InvalidArgument, "The object key cannot be empty, or contain a zero byte."));
+    }
+    version.filter(|id| !id.is_empty()).map(|id| id.parse().map_err(|_| ApiError::no_version())).transpose()
 }
 
 /// Like [`find`] without the check, for [`select`], which makes it.

@@ -8,8 +8,7 @@ use s3s::xml::Deserializer;
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error, missing};
-use super::read::find_object;
-use super::versions::version_id;
+use super::read::{find_object, version_id};
 use super::{Answer, Call};
 
 /// Most tags of an object and of a bucket, and most characters of a key and of a value, as in S3.

@@ -3,23 +3,19 @@
 //! A request is rejected if it is ambiguous, or if its signature omits a header that must be signed.
 //! [`crate::access`] describes how the signature itself is verified.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use actix_web::HttpRequest;
 use actix_web::http::{Method, header};
-use actix_web::web::Data;
 use gossip_cdn_schema::keys::split;
-use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::request::authorization::credential;
 
 use super::errors::{ApiError, api_error};
+use super::marks::{bucket_in_host, has_s3_marks, is_for_other_service, parameters};
 use super::parameters::table::has_query_word;
 use super::{Call, seconds};
 
-/// Parameters that only S3 clients send.
-const PARAMETERS: [&str; 8] = ["X-Amz-Signature", "AWSAccessKeyId", "list-type", "location", "uploads", "uploadId", "versionId", "x-id"];
 /// How far the date of a signed request may be from this node's clock, as in S3.
 const MAX_SKEW: Duration = Duration::from_mins(15);
 /// Longest life of a presigned URL, in seconds. S3 has the same limit for SigV4.
@@ -27,11 +23,6 @@ const MAX_PRESIGNED: u64 = 7 * 24 * 3600;
 /// The operations that a presigned SigV2 URL may run. SigV2 signs only some parameters, so whoever has a URL for another
 /// operation could change what it does, for example the prefix of a listing.
 const PRESIGNED_V2: [&str; 5] = ["GetObject", "HeadObject", "PutObject", "DeleteObject", "UploadPart"];
-
-/// The parameters of a query, decoded as `s3s` decodes them.
-pub(super) fn parameters(request: &HttpRequest) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
-    form_urlencoded::parse(request.query_string().as_bytes())
-}
 
 /// Whether an S3 client sent the request, or a browser that is about to send one.
 pub fn is_s3(request: &HttpRequest) -> bool {
@@ -45,23 +36,6 @@ fn writes_subresource(request: &HttpRequest) -> bool {
         && !request.path().starts_with("/-/")
         && split(request.path()).is_some()
         && parameters(request).any(|(name, value)| value.is_empty() && has_query_word(&name))
-}
-
-/// Whether a request has a header or a query parameter that only S3 clients send.
-pub(super) fn has_s3_marks(request: &HttpRequest) -> bool {
-    // CloudFront adds `x-amz-cf-id` to the requests of all clients, and `x-amz-meta-` is for plain uploads too.
-    let is_amz = |name: &str| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && !name.starts_with("x-amz-meta-");
-    let has_header = request.headers().iter().any(|(name, value)| match name.as_str() {
-        "authorization" => value.as_bytes().starts_with(b"AWS"),
-        "access-control-request-headers" => value.to_str().is_ok_and(|names| names.contains("x-amz-")),
-        name => is_amz(name) || name == "amz-sdk-invocation-id",
-    });
-    has_header || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
-}
-
-/// The bucket in a host name of the form `BUCKET.name`.
-pub(super) fn bucket_in_host(request: &HttpRequest) -> Option<String> {
-    request.app_data::<Data<Guards>>()?.hosts.subdomain(request.headers().get(header::HOST)?.to_str().ok()?)
 }
 
 fn is_form(request: &HttpRequest) -> bool {
@@ -81,15 +55,6 @@ pub(super) fn bucket_of_form(request: &HttpRequest) -> Option<String> {
         Some(bucket) => (path == "/").then_some(bucket),
         None => split(path).filter(|(owner, _, key)| owner.is_none() && key.is_empty()).map(|(_, bucket, _)| bucket.to_owned()),
     }
-}
-
-/// Whether a request is for an AWS service such as STS or IAM. Tools send those to the same endpoint as S3's.
-pub(super) fn is_for_other_service(request: &HttpRequest) -> bool {
-    let media_type = request.headers().get(header::CONTENT_TYPE);
-    request.method() == Method::POST
-        && request.path() == "/"
-        && media_type.is_some_and(|text| text.as_bytes().starts_with(b"application/x-www-form-urlencoded"))
-        && bucket_in_host(request).is_none()
 }
 
 /// Whether an S3 request is a copy, or about multipart uploads. Nodes forward only such requests to each other.

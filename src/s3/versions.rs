@@ -17,20 +17,11 @@ use s3s::{S3Response, dto};
 use super::buckets::encryption;
 use super::conditions::write_options;
 use super::errors::{ApiError, api_error, custom, missing};
-use super::read::find_object;
+use super::read::{find_object, version_id};
 use super::{Answer, Call, seconds, wall_time};
 
 /// The longest default retention, in years, as in S3.
 const MAX_YEARS: u16 = 100;
-
-/// Parses the version id of a request, and checks that its key can name an object. The empty key holds the settings,
-/// and a key with a zero byte could name an archived version.
-pub(super) fn version_id(key: &str, version: Option<&str>) -> Result<Option<ObjectVersionId>, ApiError> {
-    if key.is_empty() || key.contains('\0') {
-        return Err(api_error!(InvalidArgument, "The object key cannot be empty, or contain a zero byte."));
-    }
-    version.filter(|id| !id.is_empty()).map(|id| id.parse().map_err(|_| ApiError::no_version())).transpose()
-}
 
 impl Call {
     /// Whether the client asks to override retentions in governance mode.

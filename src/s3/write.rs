@@ -26,7 +26,8 @@ use super::buckets::acl::object_acl;
 use super::checksums::{Intake, cut, hex, with_checksum};
 use super::conditions::{condition, condition_of_tag, unwritten, with_size_and_date, write_options};
 use super::errors::{ApiError, api_error};
-use super::versions::{parse_hold, version_id};
+use super::read::version_id;
+use super::versions::parse_hold;
 use super::{Answer, Call, tags};
 
 /// Most keys of one `DeleteObjects`, as in S3.

@@ -16,7 +16,7 @@ use s3s::auth::SecretKey;
 
 use crate::Call;
 use crate::errors::{ApiError, api_error};
-use crate::validation::bucket_in_host;
+use crate::marks::bucket_in_host;
 
 /// The query parameters that a signature covers, in the order in which it covers them. `s3s` must use the same ones.
 const SIGNED_PARAMETERS: &str = "accelerate acl analytics cors defaultObjectAcl delete inventory lifecycle location logging \

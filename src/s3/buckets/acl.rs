@@ -10,8 +10,7 @@ use gossip_cdn_service::buckets::BucketConfig;
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error, missing};
-use crate::read::find_object;
-use crate::versions::version_id;
+use crate::read::{find_object, version_id};
 use crate::{Answer, Call};
 
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";

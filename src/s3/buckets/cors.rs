@@ -14,7 +14,7 @@ use gossip_cdn_service::Service;
 use s3s::{S3Response, dto};
 
 use crate::errors::{api_error, missing};
-use crate::validation::bucket_in_host;
+use crate::marks::bucket_in_host;
 use crate::{Answer, Call};
 
 /// What the rules of a bucket say about one request.

@@ -206,7 +206,7 @@ fn answer(call: &Call, fields: &Fields, bucket: &str, tag: &str) -> HttpResponse
         (None, "201") => HttpResponse::Created(),
         (None, _) => HttpResponse::NoContent(),
     };
-    crate::bridge::finish(call, answer.insert_header(("ETag", tag)).insert_header(("Location", location.as_str())), "");
+    crate::headers::finish(call, answer.insert_header(("ETag", tag)).insert_header(("Location", location.as_str())), "");
     if redirect.is_some() || field("success_action_status") != "201" {
         return answer.finish();
     }
