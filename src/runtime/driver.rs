@@ -23,6 +23,7 @@ mod core;
 mod event_log;
 mod exchanged;
 mod handle;
+mod outlets;
 mod persists;
 mod registrations;
 mod reopen;

@@ -1,7 +1,6 @@
 //! Wraps the protocol core, and tracks the calls that are waiting for its replies.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,12 +11,12 @@ use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
 use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreError};
 use gossip_cdn_store::{Generation, Store};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::event_log::EventLog;
-use super::handle::{HistoryPersists, Published};
+use super::outlets::{Outlets, Published};
 use super::persists::{Persists, Writing};
 
 /// How long the driver sleeps at most while the core has no deadline.
@@ -45,15 +44,6 @@ pub(super) enum Task {
     Hurry(protocol::calls::TransferId),
     Inspect(PeerCall, Vec<protocol::ContentHash>),
     Heartbeat(Heartbeat),
-}
-
-/// What the core tells its handles without being asked.
-#[derive(Debug)]
-pub(super) struct Outlets {
-    pub(super) delivered: watch::Sender<u64>,
-    pub(super) joined: watch::Sender<()>,
-    pub(super) history_persists: watch::Sender<HistoryPersists>,
-    pub(super) published: Arc<Published>,
 }
 
 /// The protocol core, and the calls that wait for it.

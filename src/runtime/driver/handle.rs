@@ -2,7 +2,7 @@
 //! bounded channel, so callers wait when the core is overloaded (backpressure).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::Target;
@@ -26,8 +26,9 @@ use gossip_cdn_store::{Generation, History, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::changes::Changes;
-use super::core::{Message, Outlets};
+use super::core::Message;
 use super::exchanged::Exchanged;
+use super::outlets::{HistoryPersists, Outlets, Published};
 use crate::relays::Routes;
 
 /// Most commands and requests waiting for the driver.
@@ -51,24 +52,6 @@ pub struct Handle {
     published: Arc<Published>,
 }
 
-/// Facts about the core that handles read without a message. The driver updates them after every input, before it
-/// performs the outputs of that input.
-#[derive(Debug, Default)]
-pub(super) struct Published {
-    /// Whether the core knows no other live member.
-    pub(super) is_alone: AtomicBool,
-    /// Whether the network accepts this node.
-    pub(super) is_accepted: AtomicBool,
-    /// Whether members call this node.
-    pub(super) is_called: AtomicBool,
-    /// The routes to hidden members. They are updated only when a member has changed.
-    pub(super) routes: Routes,
-    /// Whether the store alone answers a linearizable read.
-    pub(super) needs_no_barrier: AtomicBool,
-    /// See [`Handle::early_versions`].
-    pub(super) early_versions: AtomicU64,
-}
-
 /// The receiving end of a [`Handle`], for [`super::Driver`].
 #[derive(Debug)]
 pub struct Inbox {
@@ -82,16 +65,6 @@ impl Inbox {
     pub fn routes(&self) -> Routes {
         self.outlets.published.routes.clone()
     }
-}
-
-/// How many changes of the message history the core asked the disk for, and how many of them are durable or have
-/// failed.
-///
-/// Uploads do not count, so a reader of messages does not wait for them.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct HistoryPersists {
-    pub(super) asked: u64,
-    pub(super) done: u64,
 }
 
 /// Makes a handle for a core over that store, and the inbox that the handle sends to.

@@ -1,0 +1,45 @@
+//! The state that the driver writes and that its handles read without sending a message.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use tokio::sync::watch;
+
+use crate::relays::Routes;
+
+/// What the core tells its handles without being asked.
+#[derive(Debug)]
+pub(super) struct Outlets {
+    pub(super) delivered: watch::Sender<u64>,
+    pub(super) joined: watch::Sender<()>,
+    pub(super) history_persists: watch::Sender<HistoryPersists>,
+    pub(super) published: Arc<Published>,
+}
+
+/// Facts about the core that handles read without a message. The driver updates them after every input, before it
+/// performs the outputs of that input.
+#[derive(Debug, Default)]
+pub(super) struct Published {
+    /// Whether the core knows no other live member.
+    pub(super) is_alone: AtomicBool,
+    /// Whether the network accepts this node.
+    pub(super) is_accepted: AtomicBool,
+    /// Whether members call this node.
+    pub(super) is_called: AtomicBool,
+    /// The routes to hidden members. They are updated only when a member has changed.
+    pub(super) routes: Routes,
+    /// Whether the store alone answers a linearizable read.
+    pub(super) needs_no_barrier: AtomicBool,
+    /// See [`super::Handle::early_versions`].
+    pub(super) early_versions: AtomicU64,
+}
+
+/// How many changes of the message history the core asked the disk for, and how many of them are durable or have
+/// failed.
+///
+/// Uploads do not count, so a reader of messages does not wait for them.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct HistoryPersists {
+    pub(super) asked: u64,
+    pub(super) done: u64,
+}
