@@ -31,8 +31,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::certificates::Certificates;
+use self::certificates::{Answer, Question};
 use self::issued::Issued;
-use self::sharing::{Answer, Question};
 
 /// The directory of Let's Encrypt.
 pub const DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";

@@ -9,10 +9,10 @@ use gossip_cdn_protocol::WallTime;
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::server::ClientHello;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::issued::{self, Issued};
-use super::sharing::{Answer, Question};
 use super::{AcmeSettings, CHALLENGE};
 
 /// The names for which a node gets certificates by itself.
@@ -32,6 +32,26 @@ pub(super) struct Slot {
     pub(super) is_ordering: bool,
     /// After a failed order, the earliest time for the next one.
     pub(super) paused_until: Option<Instant>,
+}
+
+/// What a node asks another one about a name.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Question {
+    pub(super) name: String,
+    /// The URL of the authority. A certificate of one for tests must not spread among nodes that use a real one.
+    pub(super) directory: String,
+    /// The digest with which to answer the authority's check.
+    pub(super) challenge: Option<Vec<u8>>,
+}
+
+/// The answer of a node that serves the name.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Answer {
+    pub(super) is_ordering: bool,
+    /// Whether it pauses after a failed order.
+    pub(super) is_paused: bool,
+    /// Its key and its chain.
+    pub(super) pem: Option<String>,
 }
 
 impl Slot {

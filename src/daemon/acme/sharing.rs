@@ -17,33 +17,13 @@ use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::jobs::rank;
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::Certificates;
+use super::certificates::{Answer, Certificates, Question};
 
 /// The largest message, in bytes.
 const MAX_MESSAGE: usize = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Question {
-    pub(super) name: String,
-    /// The URL of the authority. A certificate of one for tests must not spread among nodes that use a real one.
-    pub(super) directory: String,
-    /// The digest with which to answer the authority's check.
-    pub(super) challenge: Option<Vec<u8>>,
-}
-
-/// The answer of a node that serves the name.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Answer {
-    pub(super) is_ordering: bool,
-    /// Whether it pauses after a failed order.
-    pub(super) is_paused: bool,
-    /// Its key and its chain.
-    pub(super) pem: Option<String>,
-}
 
 /// Asks all other live nodes of the owner. Each answer comes with whether its node ranks before this one for the name.
 pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answer, bool)> {
