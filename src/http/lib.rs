@@ -48,6 +48,7 @@ use gossip_cdn_runtime::relays::Relay;
 use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::preconditions::preconditions_of;
 use gossip_cdn_server::request::metrics::RequestMetrics;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::{assets, endpoints, problem, request};
@@ -271,7 +272,7 @@ async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let key = KeyPath::parse(request, service).await?;
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
     auth::admit(request, service, key, blob_in(request.match_info().as_str())?).await?;
-    if request::preconditions_of(request.headers()).must_be_evaluated(request.method().is_safe()) && !operations::is_for_file(request) {
+    if preconditions_of(request.headers()).must_be_evaluated(request.method().is_safe()) && !operations::is_for_file(request) {
         let detail = "Only blobs and objects support preconditions such as If-Match; nothing was changed.";
         return Err(Error::Invalid("bad-precondition", detail.to_owned()));
     }

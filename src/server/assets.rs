@@ -20,8 +20,8 @@ use flate2::read::GzEncoder;
 use gossip_cdn_schema::preconditions::ReadOutcome;
 use parking_lot::Mutex;
 
+use crate::preconditions::preconditions_of;
 use crate::problem::Problem;
-use crate::request::preconditions_of;
 
 /// A file of a page.
 #[derive(Debug, Clone, Copy)]

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`problem`] | every error as `application/problem+json` |
 //! | [`request`] | request ids, the access log, the audit log, request metrics, `HEAD` for routes that define only `GET` |
+//! | [`preconditions`] | `If-Match` and the like, from the headers of a request |
 //! | [`guard`] | checks of the `Host` and `Origin` headers |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
 //! | [`page`], [`mod@assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
@@ -52,6 +53,7 @@ pub mod guard;
 pub mod logging;
 pub mod page;
 pub mod pool;
+pub mod preconditions;
 pub mod problem;
 pub mod request;
 pub mod serve;

@@ -20,11 +20,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use actix_web::body::{BodySize, BoxBody, EitherBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage as _, HttpRequest};
-use gossip_cdn_schema::preconditions::Preconditions;
 use rand::TryRng;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
@@ -132,11 +131,6 @@ pub fn hold(request: &HttpRequest, permit: Permit) {
     if let Some(connection) = request.conn_data::<Rc<Connection>>() {
         connection.permits.borrow_mut().push(permit);
     }
-}
-
-/// The preconditions in the headers of a request.
-pub fn preconditions_of(headers: &HeaderMap) -> Preconditions {
-    Preconditions::parse(headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
 }
 
 fn is_sane(id: &str) -> bool {
@@ -263,7 +257,7 @@ mod tests {
     use crate::{guard, problem};
 
     /// Asks an application put together as the crate's documentation says.
-    async fn ask(request: test::TestRequest) -> (StatusCode, HeaderMap, web::Bytes) {
+    async fn ask(request: test::TestRequest) -> (StatusCode, header::HeaderMap, web::Bytes) {
         let app = App::new()
             .app_data(web::Data::new(guard::Guards::default()))
             .configure(problem::configure)

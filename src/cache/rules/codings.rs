@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use actix_web::http::header::{self, HeaderMap};
 use gossip_cdn_schema::headers::essence;
-use gossip_cdn_server::request::preconditions_of;
+use gossip_cdn_server::preconditions::preconditions_of;
 
 use super::fields::{items, joined};
 

@@ -7,7 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
 use gossip_cdn_schema::preconditions::ReadOutcome;
 use gossip_cdn_schema::range::{self, Selection};
-use gossip_cdn_server::request::preconditions_of;
+use gossip_cdn_server::preconditions::preconditions_of;
 
 use super::Head;
 use super::fields::{date, joined};

@@ -27,7 +27,7 @@ use gossip_cdn_schema::preconditions::{ReadOutcome, last_modified};
 use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
-use gossip_cdn_server::request::preconditions_of;
+use gossip_cdn_server::preconditions::preconditions_of;
 use gossip_cdn_service::blobs::Opened;
 use gossip_cdn_service::media::BYTES;
 use gossip_cdn_service::read::Found;

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_schema::preconditions::ReadOutcome;
 use gossip_cdn_server::content_policy::ContentPolicy;
-use gossip_cdn_server::request::preconditions_of;
+use gossip_cdn_server::preconditions::preconditions_of;
 use gossip_cdn_service::read::Found;
 use gossip_cdn_service::read::thumbnails::Thumbnail;
 use gossip_cdn_service::{Error, Service};
