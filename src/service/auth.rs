@@ -50,6 +50,7 @@ pub use self::aliases::LinkAliases;
 pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey};
 pub use self::denial::Denial;
 pub use self::keys::KeyRequest;
+pub(crate) use self::principal::{ADMIN, ROOT};
 pub use self::principal::{Principal, Shared};
 pub use self::publishing::is_public;
 pub use self::sessions::{SessionId, SessionKey};

@@ -22,7 +22,6 @@ use tokio::sync::OnceCell;
 
 use crate::Error;
 use crate::auth::{Principal, Resource};
-use crate::buckets::own_owner;
 
 /// How long a read without credentials waits for a barrier. A guess: more than a round trip between continents.
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,7 +81,7 @@ pub struct Barriers {
 impl Barriers {
     pub(crate) fn new(store: Store, driver: Handle) -> Self {
         let charter = store.identity().node_credentials.and_then(|credentials| credentials.admission.charter);
-        let voting_owner = charter.is_none_or(|charter| charter.guest.votes).then(|| own_owner(&store));
+        let voting_owner = charter.is_none_or(|charter| charter.guest.votes).then(|| store.identity().owner());
         Self { store, driver, voting_owner }
     }
 

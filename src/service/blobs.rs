@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `put` | uploads |
 //! | `write` | the options of a write, deletes, restores, and waiting for replication |
+//! | `recent` | the latest uploads that may have only one copy |
 //! | `names` | the names by which a repeated request takes effect only once |
 //! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
 //! | `queries` | lists of blobs, and the nodes that have their copies |
@@ -19,6 +20,7 @@ mod names;
 mod open;
 mod put;
 mod queries;
+mod recent;
 mod stream;
 mod write;
 
@@ -34,10 +36,10 @@ pub(crate) use self::demand::ALWAYS_FETCHED;
 pub use self::open::Opened;
 pub(crate) use self::open::{LOOK, NEWS};
 pub use self::put::Arrived;
+pub(crate) use self::recent::RecentUploads;
 pub use self::write::{Copies, WriteOptions};
 use crate::barriers::Barriers;
 use crate::quota::Quotas;
-use crate::shutdown::RecentUploads;
 
 /// The blob operations of a node.
 #[derive(Clone)]

@@ -113,7 +113,7 @@ impl Service {
 impl Buckets {
     /// The buckets of the node's own owner.
     pub fn new(store: Store, blobs: Blobs, wall: fn() -> WallTime) -> Self {
-        Self { owner: own_owner(&store), store, blobs: Arc::new(blobs), wall }
+        Self { owner: store.identity().owner(), store, blobs: Arc::new(blobs), wall }
     }
 
     /// The buckets of another owner, which this node can only read.
@@ -333,9 +333,4 @@ pub fn is_host_name(name: &str) -> bool {
 /// When the first object of a bucket was written; `None` if it is empty.
 fn first_stamp(store: &Store, owner: OwnerId, bucket: &str) -> Result<Option<Stamp>, StoreError> {
     Ok(store.objects(owner, bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.first().map(|object| object.stamp))
-}
-
-/// The owner of the node that has this store.
-pub(crate) fn own_owner(store: &Store) -> OwnerId {
-    store.identity().node_credentials.map_or(OwnerId::FOUNDER, |node_credentials| node_credentials.admission.owner())
 }

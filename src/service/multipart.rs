@@ -267,7 +267,7 @@ impl MultipartUploads {
         self.blobs.barriers.before_read(&Freshness::latest(), Resource::Bucket(bucket)).await?;
         let Some((stamp, payload)) = self.buckets.object(bucket, key)? else { return Ok(None) };
         let written = payload.object().and_then(|object| object.written).unwrap_or(stamp);
-        Ok((upload_of(&payload) == Some(upload)).then_some((written, payload)))
+        Ok((payload.upload() == Some(upload)).then_some((written, payload)))
     }
 
     /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
@@ -296,11 +296,6 @@ impl MultipartUploads {
         });
         work.await.map_err(|_| Error::Stopped)?
     }
-}
-
-/// The multipart upload from which a payload was made.
-pub(crate) fn upload_of(payload: &Payload) -> Option<Uuid> {
-    payload.object()?.upload
 }
 
 /// Converts an error of the files of a multipart upload.

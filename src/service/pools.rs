@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::model::grant::KeyId;
-use gossip_cdn_protocol::model::grant::link::{Creator, LINK_BIT};
+use gossip_cdn_protocol::model::grant::link::Creator;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 
-use crate::auth::Principal;
+use crate::auth::{ADMIN, Principal, ROOT};
 use crate::{Error, Service, Settings};
 
 /// Most bytes of request bodies that a node buffers: eight of the largest XML bodies.
@@ -20,11 +20,6 @@ const MAX_BUFFERED: usize = 32 << 20;
 const MAX_ZIPS: usize = 16;
 /// Most event streams of a locked node. A guess: each open page has two.
 const MAX_STREAMS: usize = 512;
-
-/// The number of the admin key in [`Client::Key`]. No issued key has this bit.
-const ADMIN: u64 = LINK_BIT;
-/// The number of the root key.
-pub(crate) const ROOT: u64 = LINK_BIT | 1;
 
 /// The pools that all workers share.
 #[derive(Debug, Clone)]

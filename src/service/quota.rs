@@ -27,7 +27,7 @@ use uuid::Uuid;
 use crate::Error;
 use crate::auth::{Principal, Resource};
 use crate::barriers::Barriers;
-use crate::buckets::{Bucket, BucketConfig, own_owner};
+use crate::buckets::{Bucket, BucketConfig};
 
 /// An upload that announces at most this many bytes gets only the exact check. Receiving it costs little.
 const SMALL: u64 = 64 << 10;
@@ -76,7 +76,7 @@ enum Limit {
 
 impl Quotas {
     pub(crate) fn new(store: Store, driver: Handle, barriers: Barriers) -> Self {
-        Self { owner: own_owner(&store), store, driver, barriers, reserved: Arc::default() }
+        Self { owner: store.identity().owner(), store, driver, barriers, reserved: Arc::default() }
     }
 
     /// The demand of an object before any of its content has arrived.

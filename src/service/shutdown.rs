@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::balancers::Balancers;
 use self::sole_copies::SoleCopies;
-pub(crate) use self::sole_copies::{RecentUploads, describe_payload};
-use crate::blobs::Blobs;
+pub(crate) use self::sole_copies::describe_payload;
+use crate::blobs::{Blobs, RecentUploads};
 use crate::pools::Pools;
 
 /// Longest wait for load balancers.

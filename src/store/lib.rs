@@ -204,6 +204,11 @@ impl Identity {
         self.node_credentials.as_ref().is_some_and(|credentials| credentials.admission.admits(credentials.network, PublicKey(self.public)))
     }
 
+    /// The owner of the node. All nodes of an open network belong to the founder.
+    pub fn owner(&self) -> OwnerId {
+        self.node_credentials.as_ref().map_or(OwnerId::FOUNDER, |credentials| credentials.admission.owner())
+    }
+
     /// What the core needs to sign; `None` in an open network.
     pub fn credentials(self) -> Option<Credentials> {
         Some(Credentials { node: self.node_credentials?, key: self.secret.into() })

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::{MAX_SIZE, MAX_TEXT, Malformed};
 use crate::bucket::BucketSettings;
@@ -176,6 +177,11 @@ impl Payload {
     /// The same, to change it.
     pub fn object_mut(&mut self) -> Option<&mut Object> {
         if let PayloadKind::Object(object) = &mut self.kind { Some(Arc::make_mut(object)) } else { None }
+    }
+
+    /// The multipart upload from which it was made.
+    pub fn upload(&self) -> Option<Uuid> {
+        self.object()?.upload
     }
 
     /// The file name of a blob. An object has its key instead.

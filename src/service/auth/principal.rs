@@ -4,9 +4,15 @@ use std::sync::Arc;
 
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::grant::IssuedKey;
+use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 
 use super::{Denial, Exposure, Resource};
+
+/// The number of the admin key in [`gossip_cdn_server::pool::Client::Key`]. No issued key has this bit.
+pub(crate) const ADMIN: u64 = LINK_BIT;
+/// The number of the root key.
+pub(crate) const ROOT: u64 = LINK_BIT | 1;
 
 /// The sender of a request, as far as its credential proves it.
 #[derive(Debug, Clone, Default)]

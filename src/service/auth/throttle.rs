@@ -22,8 +22,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
-use super::Denial;
-use crate::pools::ROOT;
+use super::{Denial, ROOT};
 
 /// The default limit of failed logins for each address and minute.
 pub const FAILED_LOGINS: u32 = 20;

@@ -25,7 +25,6 @@ use uuid::Uuid;
 use super::Blobs;
 use crate::Error;
 use crate::auth::Principal;
-use crate::multipart::upload_of;
 
 /// How long an undecided request is remembered. Clients give up their retries sooner.
 const MEMORY: Duration = Duration::from_mins(10);
@@ -80,7 +79,7 @@ impl Blobs {
         self.check_accepted().await?;
         write.name = write.name.map(|name| format!("client {} {name}", credentials_of(author)));
         if let Change::Put(payload) = &write.change
-            && let Some(upload) = upload_of(payload)
+            && let Some(upload) = payload.upload()
         {
             match self.driver.write(Write { name: Some(format!("upload {upload}")), ..write.clone() }, generation).await {
                 Err(WriteError::Rejected(_)) => {}

@@ -31,7 +31,6 @@ use gossip_cdn_store::{Generation, Pin, Stored, version_cost};
 use super::{Blobs, WriteOptions};
 use crate::Error;
 use crate::auth::{Denial, Principal, Resource};
-use crate::multipart::upload_of;
 use crate::quota::{Reservation, limited_key};
 
 /// How many bytes to receive between two checks of the room.
@@ -174,7 +173,7 @@ impl Blobs {
         let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, kind, author } = arrived;
         let payload = Payload { hash, sha256, size, media_type, kind };
         let _space = match blob {
-            Some(blob) => self.quotas.reserve_version(blob, &payload, upload_of(&payload)).await?,
+            Some(blob) => self.quotas.reserve_version(blob, &payload, payload.upload()).await?,
             None => None,
         };
         let is_create_only = blob.is_some() && !may_replace(&author, &payload);
@@ -197,7 +196,7 @@ impl Blobs {
                 Box::pin(self.check_preconditions(write, &Content::Payload(payload.clone()))).await?;
             }
             // The key has already paid for a multipart upload, part by part.
-            cost += if upload_of(payload).is_none() { version_cost(payload) } else { 0 };
+            cost += if payload.upload().is_none() { version_cost(payload) } else { 0 };
         }
         self.quotas.charge(author, cost).await
     }
@@ -215,7 +214,7 @@ impl Blobs {
             let record = write.blob.map(|blob| self.store.blob(blob)).transpose()?.flatten().unwrap_or_default();
             Ok::<_, Error>(write.condition.check(&record, content))
         };
-        let is_completion = content.payload().and_then(upload_of).is_some();
+        let is_completion = content.payload().and_then(Payload::upload).is_some();
         let may_be_repeat = write.name.is_some() || is_completion || write.blob.is_some_and(|blob| self.undecided.has_blob(blob));
         if write.condition.0.is_empty() || may_be_repeat || check()?.is_ok() {
             return Ok(());

@@ -10,14 +10,13 @@ use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, Version};
+use gossip_cdn_protocol::{BlobId, Payload, Version};
 use gossip_cdn_store::Generation;
 
 use super::Buckets;
 use crate::Error;
 use crate::auth::{Principal, Resource};
 use crate::blobs::{Arrived, WriteOptions};
-use crate::multipart::upload_of;
 
 /// How often a write is tried while others keep removing its bucket.
 const WRITE_TRIES: usize = 3;
@@ -50,7 +49,7 @@ impl Buckets {
             blobs.charge(&author, std::slice::from_ref(&reserved)).await?;
             let written = buckets.write(&author, &bucket, &required, &reserved.write, Some(reserved.generation)).await?;
             blobs.on_published(&written).await;
-            if let Some(upload) = written.payload.as_ref().and_then(upload_of) {
+            if let Some(upload) = written.payload.as_ref().and_then(Payload::upload) {
                 buckets.store.multipart(upload).mark_completed();
             }
             drop(reserved);

@@ -5,8 +5,7 @@
 //! 2. A payload is copied like an upload into an eventual bucket: a peer is asked for an ack, and keeps the payload
 //!    even if it is no keeper. The node does not wait if no peer would keep it, or none answers.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -16,38 +15,16 @@ use gossip_cdn_protocol::wire::MAX_COUNTED;
 use gossip_cdn_protocol::{ContentHash, Node, Store as _, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::Store;
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::POLL;
 use crate::Error;
+use crate::blobs::RecentUploads;
 
-/// Most uploads that are remembered. A guess: more than a node accepts while the copies of one are on their way.
-const MAX_RECENT: usize = 16_384;
 /// How long the scan of all payloads may take. This also bounds how many payloads it finds.
 const SCAN_TIME: Duration = Duration::from_secs(2);
 /// Most payloads that are being copied at once.
 const COPIED_AT_ONCE: usize = 64;
-
-/// The payloads of the latest uploads that were acknowledged with one copy, oldest first.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct RecentUploads(Arc<Mutex<VecDeque<ContentHash>>>);
-
-impl RecentUploads {
-    pub(crate) fn push(&self, hash: ContentHash) {
-        let mut hashes = self.0.lock();
-        if hashes.len() == MAX_RECENT {
-            hashes.pop_front();
-        }
-        hashes.push_back(hash);
-    }
-
-    /// Removes and returns the latest ones, as many as one count can have.
-    fn take(&self) -> Vec<ContentHash> {
-        let mut hashes = self.0.lock();
-        std::iter::from_fn(|| hashes.pop_back()).take(MAX_COUNTED).collect()
-    }
-}
 
 /// The search for payloads that only this node keeps, and its result so far.
 pub(super) struct SoleCopies {

@@ -43,7 +43,7 @@ fn object() -> Object {
         etag: Some("tag".into()),
         parts: Parts::new(Some(Algorithm::Crc32), [(MAX_SIZE, Some(&checksum))]),
         checksum: Some(checksum),
-        upload: Some(uuid::Uuid::max()),
+        upload: Some(Uuid::max()),
         acl: Some(Acl::Private),
         tags: tags(),
         retention: Some(Retention { mode: LockMode::Compliance, until: WallTime(9) }),
