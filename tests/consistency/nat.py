@@ -113,7 +113,7 @@ def fail_over(scenario, remaining):
 def killed_relay(scenario):
     """Three homes with the same private address, and two servers, of which the founder is killed."""
     servers, homes = five_nodes(scenario)
-    expect(servers[1].output("members").count("through a relay") == 3, "`members` does not show the relays")
+    wait_until("`members` shows the relays", lambda: servers[1].output("members").count("through a relay") == 3)
     diagnosis = homes[0].output("doctor")
     expect("through a relay" in diagnosis and "--advertise" not in diagnosis, diagnosis)
     # The parts of an upload are forwarded to the node at which it began.
@@ -155,6 +155,8 @@ def office(scenario):
     """Two hidden nodes in one office talk directly. `doctor` says that everything depends on the only server."""
     server, desks = scenario.server(), [scenario.on(host) for host in scenario.home(2).hosts]
     scenario.form(server, desks, "--space 2MB")
+    # A node that its neighbour has called is ready at once, and takes a relay only after two failed callbacks.
+    wait_until("both desks have a relay", lambda: all(desk.relays() for desk in desks))
     body = random.randbytes(8 * MIB)
     expect(scenario.s3(desks[0], "PUT", "large", body).status == 200, "the upload has failed")
     expect(scenario.s3(desks[1], "GET", "large").body == body, "the other desk cannot read it")
