@@ -6,8 +6,8 @@
 //!    so layouts merge to the same result in any order.
 //! 2. If two versions of the settings have the same serial number, the version with the higher replication factor wins.
 
-pub mod keeping;
 pub mod rendezvous;
+pub mod retention;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -7,7 +7,7 @@
 //! | blobs | [`version`], [`record`], [`object`], [`bucket`], [`condition`] |
 //! | comparing sets of records | [`item`], [`sketch`], [`summary`] |
 //! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
-//! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::keeping`] |
+//! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::retention`] |
 //! | the HTTP cache | [`purge`] |
 //! | for tests | [`fixture`], [`planted`] |
 

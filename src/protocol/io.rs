@@ -24,7 +24,7 @@ use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
-use crate::model::layout::keeping::KeepingChange;
+use crate::model::layout::retention::KeepingChange;
 use crate::model::layout::{CopyCounts, Layout, LayoutChange, LayoutError};
 use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::record::Record;

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::item::StateHash;
-use gossip_cdn_protocol::model::layout::keeping::{LocalCopy, Names};
+use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names};
 use redb::Error;
 
 use crate::tables::{self, KeyBytes, encoding};

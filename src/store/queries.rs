@@ -7,7 +7,7 @@ use gossip_cdn_protocol::history::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::Layout;
-use gossip_cdn_protocol::model::layout::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::sketch::SketchHasher;

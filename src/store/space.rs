@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::model::layout::keeping::Space;
+use gossip_cdn_protocol::model::layout::retention::Space;
 use gossip_cdn_protocol::store::Missing;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;

@@ -8,7 +8,7 @@
 //! 2. A key whose latest version is a delete marker has a tombstone, so reads and lists need no rule for markers.
 //! 3. A version that becomes current again stays in the archive too. Readers ignore that duplicate.
 //! 4. Anti-entropy may bring a node the two records of such a write in either order. So a store keeps the bytes of a
-//!    replaced version until it has the archived record ([`awaited`]).
+//!    replaced version until it has the archived record ([`crate::layout::retention::wait`]).
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,9 +16,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::Object;
-use crate::ids::{BlobId, ContentHash, NameError};
+use crate::ids::{BlobId, NameError};
 use crate::owner::OwnerId;
-use crate::planted::{Bug, is_planted};
 use crate::record::Record;
 use crate::stamp::Stamp;
 use crate::text_serde;
@@ -162,26 +161,7 @@ impl BlobId {
     }
 }
 
-/// The archived record that a store must have before it releases the bytes of `covered`, which the record `new` of
-/// `key` has replaced. The store must wait unless that record [`has_caught_up`].
-pub fn awaited(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
-    let (object, winner) = (covered.object()?, new.winner()?);
-    let since = winner.archived_since()?;
-    let is_replaced = since <= covered.written() && winner.written() != covered.written() && !is_planted(Bug::ArchiveNotAwaited);
-    is_replaced.then_some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
-}
-
-/// Whether an archived record is from after the version `covered` of its key was replaced.
-pub fn has_caught_up(archived: &Record, covered: &Version) -> bool {
-    key_of(archived).is_some_and(|(_, stamp)| stamp > covered.stamp)
-}
-
 /// The key of an archived record, and the stamp of the key's record when the archived one was written.
 pub fn key_of(archived: &Record) -> Option<(BlobId, Stamp)> {
     if let Some(ArchiveLink::Of { key, stamp }) = archived.winner()?.archive { Some((key, stamp)) } else { None }
-}
-
-/// Stands for an [`awaited`] record where a store lists the payloads that it waits for.
-pub fn token(archived: BlobId) -> ContentHash {
-    ContentHash(blake3::derive_key("gossip-cdn 2026 an awaited archived record", archived.0.as_bytes()))
 }

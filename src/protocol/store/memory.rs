@@ -13,7 +13,7 @@ use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, StateHash, first_key};
 use crate::model::layout::Layout;
-use crate::model::layout::keeping::{LocalCopy, Names, Space};
+use crate::model::layout::retention::{LocalCopy, Names, Space};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::store::{Missing, Store};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{BodyError, MAX_MEMBERS, Rules, at_most};
 use crate::model::horizon::Horizon;
 use crate::model::ids::ContentHash;
-use crate::model::layout::keeping::Names;
+use crate::model::layout::retention::Names;
 use crate::model::layout::{Layout, MAX_ZONE};
 
 /// Most payloads in one question.

@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gossip_cdn_protocol::model::layout::keeping::KeepingChange;
+use gossip_cdn_protocol::model::layout::retention::KeepingChange;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Content, Persist, Record, Store as _};
 

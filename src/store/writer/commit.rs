@@ -3,7 +3,7 @@
 //!
 //! Payloads are deduplicated by hash and reference-counted. A *claim* is a reference from a record to a payload. A
 //! *pin* is a temporary reference in memory, for example from a running upload. A record's *live* versions are those
-//! that no later write has superseded.
+//! that no later write has superseded. [`retention`] has the rules, and this module keeps the rows that they need.
 //!
 //! 1. The indexes always match the records ([`crate::tables::indexes`]).
 //! 2. A record claims the payloads of its live versions. After an overwrite, it also claims the old payload until the
@@ -31,8 +31,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::Layout;
+use gossip_cdn_protocol::model::layout::retention::{self, References, Wait};
 use gossip_cdn_protocol::model::object::archive;
-use gossip_cdn_protocol::{ContentHash, Persist, Record, Version};
+use gossip_cdn_protocol::{BlobId, ContentHash, Persist, Record, Version};
 use redb::Error;
 
 use crate::bucket_usage::UsageChanges;
@@ -182,8 +183,7 @@ impl<'pins> Batch<'pins> {
         let bytes = tables::key_bytes(key);
         let old = self.rows.get(tables::RECORDS, &bytes)?.map(|row| encoding::record_of(row.value())).transpose()?;
         self.rows.insert_bytes(tables::RECORDS, &bytes, encoding::row(state, new).into());
-        let is_new = |version: &&Version| old.as_ref().is_none_or(|old| !old.versions().contains(version));
-        for hash in new.versions().iter().filter(is_new).filter_map(hash_of) {
+        for hash in retention::newly_kept(old.as_ref().unwrap_or(&Record::default()), new) {
             self.unmark_cache(hash)?;
         }
         self.follow(&bytes, old.as_ref(), new)
@@ -196,7 +196,7 @@ impl<'pins> Batch<'pins> {
         self.buckets.note(blob, old, new);
         schedule::note(&mut self.rows, blob, old, new)?;
         self.claim(key, old.unwrap_or(&Record::default()), new)?;
-        archive::key_of(new).map_or(Ok(()), |(of, _)| self.release(&tables::key_bytes(self.hasher.key(of)), archive::token(blob)))
+        archive::key_of(new).map_or(Ok(()), |(of, _)| self.release(&tables::key_bytes(self.hasher.key(of)), archive_token(blob)))
     }
 
     /// Notes that a live version of a record names a payload that the record did not name before.
@@ -219,8 +219,8 @@ impl<'pins> Batch<'pins> {
             self.rows.insert(tables::OWNERS, &tables::owner_bytes(*hash, key), true);
             self.need(*hash, *size, key)?;
         }
-        for version in old.versions().iter().filter(|version| !new.versions().contains(version)) {
-            let Some((hash, wait)) = hash_of(version).zip(self.wait(key, version, new)?) else { continue };
+        for (version, hash) in retention::removed_versions(old, new) {
+            let Some(wait) = self.wait(key, version, new)? else { continue };
             // Do this even if another live version names the same bytes: that version may later be covered by one whose
             // bytes are here. So what waited for these bytes waits for both.
             let mut owed = self.waiting(key, hash)?;
@@ -246,19 +246,12 @@ impl<'pins> Batch<'pins> {
 
     /// The payload that must arrive before the bytes of a covered version can go. `None`: they can go now.
     fn wait(&self, key: &KeyBytes, covered: &Version, new: &Record) -> Result<Option<ContentHash>, Error> {
-        if let Some(archived) = archive::awaited(tables::key_of(key).blob, covered, new)
-            && !self.rows.record(self.hasher.key(archived))?.is_some_and(|record| archive::has_caught_up(&record, covered))
-        {
-            return Ok(Some(archive::token(archived)));
-        }
-        let mut absent = None;
-        for coverer in new.versions().iter().filter(|coverer| coverer.dominates(covered)) {
-            match hash_of(coverer) {
-                Some(hash) if !self.is_here(hash)? => absent = absent.or(Some(hash)),
-                Some(_) | None => return Ok(None),
-            }
-        }
-        Ok(absent)
+        let record_of = |blob| self.rows.record(self.hasher.key(blob));
+        let wait = retention::wait(tables::key_of(key).blob, covered, new, record_of, |hash| self.is_here(hash))?;
+        Ok(wait.map(|wait| match wait {
+            Wait::Archive(archived) => archive_token(archived),
+            Wait::Payload(hash) => hash,
+        }))
     }
 
     /// The retained rows between two keys.
@@ -341,9 +334,13 @@ impl<'pins> Batch<'pins> {
         rows.map(|row| row.map(|(pair, live)| (tables::owner_key(pair.value()), live.value()))).collect()
     }
 
-    fn is_claimed(&self, hash: ContentHash) -> Result<bool, Error> {
+    fn references(&self, hash: ContentHash) -> Result<References, Error> {
         let (first, last) = tables::owners_of(hash);
-        Ok(self.rows.range(tables::OWNERS, &first..=&last)?.next().transpose()?.is_some())
+        Ok(References {
+            is_claimed: self.rows.range(tables::OWNERS, &first..=&last)?.next().transpose()?.is_some(),
+            is_pinned: self.rows.is_pinned(hash)?,
+            is_in_use: self.pins.is_pinned(hash),
+        })
     }
 
     fn named_size(&self, key: &KeyBytes, hash: ContentHash) -> Result<u64, Error> {
@@ -452,9 +449,10 @@ impl<'pins> Batch<'pins> {
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
         for hash in std::mem::take(&mut self.candidates) {
             let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { continue };
-            if self.is_claimed(hash)? || self.rows.is_pinned(hash)? {
+            if self.references(hash)?.are_durable() {
                 continue;
             }
+            // Another thread may begin to use the payload at any time, so `condemn` checks that under its lock.
             if self.keep_covered(hash)? || !self.pins.condemn(hash) {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
                 continue;
@@ -478,8 +476,9 @@ impl<'pins> Batch<'pins> {
     }
 }
 
-fn hash_of(version: &Version) -> Option<ContentHash> {
-    version.content.payload().map(|payload| payload.hash)
+/// Stands for an archived record in the rows that name the payload for which a covered version waits.
+fn archive_token(archived: BlobId) -> ContentHash {
+    ContentHash(blake3::derive_key("gossip-cdn 2026 an awaited archived record", archived.0.as_bytes()))
 }
 
 /// The payloads that live versions name, with their sizes.
@@ -499,6 +498,10 @@ mod tests {
     use crate::fixture::{CLUSTER, Fixture, blob, content, noise, write};
     use crate::tables::StoreTable;
     use crate::view::{Memtables, View};
+
+    fn hash_of(version: &Version) -> Option<ContentHash> {
+        version.content.payload().map(|payload| payload.hash)
+    }
 
     /// A blob whose only version names bytes that are here and not pinned.
     async fn uploaded(fixture: &Fixture) -> Record {

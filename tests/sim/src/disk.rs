@@ -4,9 +4,8 @@
 //!    removes the row first and then the file. Storing a record is one commit. Steps become durable in queue order, and
 //!    a crash keeps an arbitrary prefix of the queue.
 //! 2. Reads see only committed state. A payload is present once its row is committed.
-//! 3. A payload is kept while a live version refers to it. An overwritten version keeps its payload until the newer
-//!    payload has arrived. An unreferenced row is removed in the same commit, unless an upload or an undecided
-//!    ordered write pins it. Files without a row are removed at startup.
+//! 3. [`retention`] decides which payloads are kept, as in the real store. A row that is garbage is removed in the same
+//!    commit. Files without a row are removed at startup.
 //!
 //! Payload content is not stored. A small [`Bytes`] value represents it and determines its hash, so corruption can
 //! still be detected.
@@ -16,6 +15,7 @@ mod view;
 
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
 use std::rc::Rc;
 
 use gossip_cdn_protocol::calls::TransferId;
@@ -26,6 +26,7 @@ use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
 use gossip_cdn_protocol::model::layout::Layout;
+use gossip_cdn_protocol::model::layout::retention::{self, References};
 use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId};
@@ -132,12 +133,12 @@ impl Platter {
         match &queued {
             Queued::File { name, bytes } => drop(self.files.insert(*name, *bytes)),
             Queued::Row { name, size, is_cache, .. } => {
-                let replaced = self.rows.insert(*name, *size);
-                if !is_cache || self.is_pinned(*name) {
-                    self.cache.remove(name);
-                } else if replaced.is_none() {
+                if *is_cache && retention::arrives_as_cache(self.copy(*name), self.is_pinned(*name)) {
                     self.cache.insert(*name);
+                } else {
+                    self.cache.remove(name);
                 }
+                let replaced = self.rows.insert(*name, *size);
                 self.payload_bytes += size - replaced.unwrap_or(0);
                 self.on_payload(*name);
             }
@@ -150,14 +151,13 @@ impl Platter {
             Queued::Persist(persist) => {
                 let pinned_before: Vec<ContentHash> = persist.pins.iter().filter_map(|change| self.change_pin(*change)).collect();
                 for change in &persist.records {
-                    let before = self.record(change.key).versions().to_vec();
-                    let unknown = change.record.versions().iter().filter(|version| !before.contains(version));
-                    unknown
-                        .clone()
-                        .filter_map(|version| version.content.payload())
-                        .for_each(|payload| _ = self.cache.remove(&payload.hash));
+                    let before = self.record(change.key);
+                    for hash in retention::newly_kept(&before, &change.record) {
+                        self.cache.remove(&hash);
+                    }
+                    let unknown = change.record.versions().iter().filter(|version| !before.versions().contains(version));
                     fresh.extend(unknown.map(|version| (change.key.blob, version.id())));
-                    let had: Vec<Version> = before.into_iter().filter(|version| self.has_bytes_of(version)).collect();
+                    let had: Vec<&Version> = before.versions().iter().filter(|version| self.has_bytes_of(version)).collect();
                     self.put_record(change);
                     let record = self.record(change.key);
                     let held = || record.versions().iter().filter(|version| self.has_bytes_of(version)).map(Version::id).collect();
@@ -242,9 +242,9 @@ impl Platter {
                 keys.remove(&key);
             }
         }
-        let covered = old.versions().iter().filter(|version| !record.versions().contains(version) && version.content.payload().is_some());
         if self.plant != Some(Plant::EarlyCollection) {
-            self.retained.entry(key).or_default().extend(covered.cloned());
+            let removed = retention::removed_versions(&old, &record).map(|(version, _)| version.clone());
+            self.retained.entry(key).or_default().extend(removed);
         }
         self.release(key);
         let archived = archive::key_of(&record).and_then(|(of, _)| self.retained.keys().copied().find(|key| key.blob == of));
@@ -265,16 +265,28 @@ impl Platter {
         let Some(mut retained) = self.retained.remove(&key) else { return };
         let before: Vec<ContentHash> = hashes(&retained);
         let record = self.record(key);
-        let is_archived =
-            |blob, covered: &Version| self.records().any(|(at, record)| at.blob == blob && archive::has_caught_up(record, covered));
-        retained.retain(|covered| {
-            archive::awaited(key.blob, covered, &record).is_some_and(|blob| !is_archived(blob, covered))
-                || !record.versions().iter().any(|version| version.dominates(covered) && self.has_bytes_of(version))
-        });
+        retained.retain(|covered| self.must_retain(key.blob, covered, &record));
         if !retained.is_empty() {
             self.retained.insert(key, retained);
         }
         before.into_iter().for_each(|hash| self.settle(hash));
+    }
+
+    /// Whether the bytes of a version that `record` has lost must stay.
+    fn must_retain(&self, blob: BlobId, lost: &Version, record: &Record) -> bool {
+        let record_of = |blob| Ok(self.records().find(|(key, _)| key.blob == blob).map(|(_, record)| record.clone()));
+        let Ok(wait) = retention::wait::<Infallible>(blob, lost, record, record_of, |hash| Ok(self.has_row(hash)));
+        // Unlike the real store, this disk also keeps the bytes of a sibling that was dropped without being covered.
+        wait.is_some() || !record.versions().iter().any(|version| version.dominates(lost))
+    }
+
+    fn references(&self, hash: ContentHash) -> References {
+        let is_named = self.owners.get(&hash).is_some_and(|(_, keys)| !keys.is_empty());
+        References {
+            is_claimed: is_named || self.retained.values().any(|retained| hashes(retained).contains(&hash)),
+            is_pinned: self.is_pinned(hash),
+            is_in_use: self.pins.contains_key(&hash),
+        }
     }
 
     /// Decides whether a payload is missing, here, or without an owner.
@@ -290,10 +302,7 @@ impl Platter {
             None => {
                 self.missing.remove(&hash);
                 self.owners.remove(&hash);
-                let claimed = self.pins.contains_key(&hash)
-                    || self.is_pinned(hash)
-                    || self.retained.values().any(|retained| hashes(retained).contains(&hash));
-                if let Some(size) = self.rows.get(&hash).copied().filter(|_| !claimed) {
+                if let Some(size) = self.rows.get(&hash).copied().filter(|_| self.references(hash).is_garbage()) {
                     self.rows.remove(&hash);
                     self.payload_bytes -= size;
                     self.cache.remove(&hash);

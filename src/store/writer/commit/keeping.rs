@@ -1,8 +1,8 @@
 //! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica placement changes. Only
-//! cached copies can be evicted. The rules are in [`gossip_cdn_protocol::model::layout::keeping`].
+//! cached copies can be evicted. The rules are in [`retention`].
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::model::layout::keeping::KeepingChange;
+use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange};
 use redb::Error;
 
 use super::Batch;
@@ -13,7 +13,7 @@ impl Batch<'_> {
         match change {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
             KeepingChange::HandOff(names) => {
-                if !self.pins.is_pinned(hash) && !self.rows.is_pinned(hash)? && self.rows.names(hash)? == Some(names) {
+                if self.references(hash)?.allow_handoff(names, self.rows.names(hash)?) {
                     self.let_go(hash)?;
                 }
             }
@@ -47,9 +47,9 @@ impl Batch<'_> {
 
     /// Adds a payload that only readers want. A copy that is kept already stays so, and a pinned one is kept.
     pub(crate) fn cached_payload(&mut self, hash: ContentHash, size: u64, inline: Option<&bytes::Bytes>) -> Result<(), Error> {
-        let was_kept = self.rows.copy(hash)?.is_some_and(|copy| copy.is_kept);
+        let before = self.rows.copy(hash)?;
         self.payload(hash, size, inline)?;
-        if was_kept || self.rows.is_pinned(hash)? { Ok(()) } else { self.mark_cache(hash) }
+        if retention::arrives_as_cache(before, self.rows.is_pinned(hash)?) { self.mark_cache(hash) } else { Ok(()) }
     }
 
     fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {

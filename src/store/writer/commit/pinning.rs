@@ -39,7 +39,7 @@ impl Batch<'_> {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::history::outcome::RequestId;
-    use gossip_cdn_protocol::model::layout::keeping::KeepingChange;
+    use gossip_cdn_protocol::model::layout::retention::KeepingChange;
     use gossip_cdn_protocol::{Content, Persist, Record, Store as _};
     use uuid::Uuid;
 

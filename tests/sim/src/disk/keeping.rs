@@ -1,8 +1,8 @@
 //! Tracks which payloads on a simulated disk are replicas and which are cache, following the rules in
-//! [`gossip_cdn_protocol::model::layout::keeping`].
+//! [`gossip_cdn_protocol::model::layout::retention`].
 
 use gossip_cdn_protocol::model::item::RecordKey;
-use gossip_cdn_protocol::model::layout::keeping::{KeepingChange, Names, Space};
+use gossip_cdn_protocol::model::layout::retention::{KeepingChange, LocalCopy, Names, Space};
 use gossip_cdn_protocol::{ContentHash, Persist, Version};
 
 use super::{Disk, Platter, Queued};
@@ -20,12 +20,9 @@ impl Platter {
             match change {
                 KeepingChange::Keep => _ = self.cache.remove(&hash),
                 KeepingChange::HandOff(names) => {
-                    if self.has_row(hash)
-                        && !self.pins.contains_key(&hash)
-                        && (!self.is_pinned(hash) || self.plant == Some(Plant::PinLetGo))
-                        && self.names(hash) == Some(names)
-                        && self.cache.insert(hash)
-                    {
+                    let mut references = self.references(hash);
+                    references.is_pinned &= self.plant != Some(Plant::PinLetGo);
+                    if self.has_row(hash) && references.allow_handoff(names, self.names(hash)) && self.cache.insert(hash) {
                         handed_off.push(hash);
                         self.released.push(hash);
                     }
@@ -54,6 +51,10 @@ impl Platter {
         let versions = self.keys_naming(hash).flat_map(|key| self.records[&key].1.versions().iter().map(move |version| (key, version)));
         let naming = versions.filter(|(_, version)| version.content.payload().is_some_and(|payload| payload.hash == hash));
         naming.map(|(key, version)| (key, version.clone())).collect()
+    }
+
+    pub(super) fn copy(&self, hash: ContentHash) -> Option<LocalCopy> {
+        self.rows.get(&hash).map(|size| LocalCopy { size: *size, is_kept: !self.cache.contains(&hash) })
     }
 
     pub(super) fn names(&self, hash: ContentHash) -> Option<Names> {

@@ -12,7 +12,7 @@ use gossip_cdn_protocol::history::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::Layout;
-use gossip_cdn_protocol::model::layout::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{ContentHash, Record, Store, StoreError};
@@ -71,8 +71,7 @@ impl Store for View {
     }
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
-        let platter = self.0.borrow();
-        Ok(platter.rows.get(&hash).map(|size| LocalCopy { size: *size, is_kept: !platter.cache.contains(&hash) }))
+        Ok(self.0.borrow().copy(hash))
     }
 
     fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError> {

@@ -1,0 +1,229 @@
+//! The rules of retention: which payloads (file contents) a store must keep, and which it may evict or delete. The real
+//! store and the simulator's disk both decide with the functions of this module, and differ in their bookkeeping.
+//!
+//! A copy is either **kept** (a replica that counts towards the replication factor) or **cache**.
+//!
+//! 1. A record **claims** the payloads of its live versions. It also claims the payload of a version that it has lost
+//!    ([`removed_versions`]) for as long as that version has to [`wait`].
+//! 2. A store deletes a payload when nothing refers to it any more ([`References::is_garbage`]). It may evict a cached
+//!    copy at any time, unless a write in progress uses it.
+//! 3. An uploaded payload is kept, and one that was fetched for a reader is cache ([`arrives_as_cache`]).
+//! 4. A cached copy becomes kept in the commit that stores a new version with that payload ([`newly_kept`]), or the pin
+//!    of an undecided write.
+//! 5. Only [`KeepingChange::HandOff`] turns a claimed copy into cache ([`References::allow_handoff`]).
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{BlobId, ContentHash};
+use crate::item::{RecordKey, StateHash};
+use crate::object::archive;
+use crate::planted::{Bug, is_planted};
+use crate::record::Record;
+use crate::version::Version;
+
+/// A copy that is here durably.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LocalCopy {
+    /// Its length in bytes.
+    pub size: u64,
+    /// Whether it is kept. If not, it is cache.
+    pub is_kept: bool,
+}
+
+/// A hash of all records in which a live version names one payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Names(ContentHash);
+
+impl Names {
+    /// Adds a record to those `before`. Records come in the order of their keys.
+    pub fn and(before: Option<Self>, key: RecordKey, state: StateHash) -> Self {
+        let mut hasher = blake3::Hasher::new_keyed(&before.map_or([0; 32], |names| names.0.0));
+        Self(ContentHash(hasher.update(key.blob.0.as_bytes()).update(&state.0.to_be_bytes()).finalize().into()))
+    }
+}
+
+/// A change of what a node keeps of one payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeepingChange {
+    /// The copy is kept, if it is still here.
+    Keep,
+    /// The copy becomes cache, unless a write pins it, an undecided write names it, or its names are no
+    /// longer these.
+    HandOff(Names),
+    /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of the versions that
+    /// it covers go.
+    Waive,
+}
+
+/// The space of a store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Space {
+    /// Bytes that the node gives to payloads.
+    pub given: u64,
+    /// Bytes that it can still keep. Cache counts as room.
+    pub room: u64,
+    /// Whether any copy is cache.
+    pub has_cache: bool,
+}
+
+/// What refers to one payload in a store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct References {
+    /// A record claims it.
+    pub is_claimed: bool,
+    /// An undecided write has pinned it.
+    pub is_pinned: bool,
+    /// An upload or a transfer uses it. A restart ends this.
+    pub is_in_use: bool,
+}
+
+impl References {
+    /// Whether any reference survives a restart.
+    pub fn are_durable(self) -> bool {
+        self.is_claimed || self.is_pinned
+    }
+
+    /// Whether the payload may be deleted.
+    pub fn is_garbage(self) -> bool {
+        !self.are_durable() && !self.is_in_use
+    }
+
+    /// Whether a kept copy may become cache. The keepers have `confirmed` their copies for those names, and the
+    /// payload has the `current` ones here.
+    pub fn allow_handoff(self, confirmed: Names, current: Option<Names>) -> bool {
+        !self.is_pinned && !self.is_in_use && current == Some(confirmed)
+    }
+}
+
+/// Whether a payload that was fetched only for a reader becomes cache. `before` is the copy that was here already.
+pub fn arrives_as_cache(before: Option<LocalCopy>, is_pinned: bool) -> bool {
+    !is_pinned && !before.is_some_and(|copy| copy.is_kept)
+}
+
+/// The payloads whose cached copies become kept when a record changes from `old` to `new`.
+pub fn newly_kept<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = ContentHash> {
+    versions_only_in(new, old).map(|(_, hash)| hash)
+}
+
+/// The versions with a payload that a record loses when it changes from `old` to `new`, each with that payload.
+pub fn removed_versions<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = (&'a Version, ContentHash)> {
+    versions_only_in(old, new)
+}
+
+fn versions_only_in<'a>(record: &'a Record, other: &'a Record) -> impl Iterator<Item = (&'a Version, ContentHash)> {
+    let versions = record.versions().iter().filter(|version| !other.versions().contains(version));
+    versions.filter_map(|version| Some((version, version.content.payload()?.hash)))
+}
+
+/// What must arrive in a store before it releases the payload of a covered version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wait {
+    /// The record with that GUID, which archives the version.
+    Archive(BlobId),
+    /// That payload of a version which covers it.
+    Payload(ContentHash),
+}
+
+/// What a store waits for before it releases the payload of `covered`, which `record` of `blob` no longer has. `None`:
+/// it may release the payload now.
+///
+/// In a bucket with versioning it waits for the archived record. It also waits until it has the payload of any version
+/// that covers this one, so that an overwrite never leaves a node without readable bytes. A delete has no payload to
+/// wait for.
+///
+/// `record_of` and `has_payload` look into the store, and their errors are passed on.
+pub fn wait<E>(
+    blob: BlobId,
+    covered: &Version,
+    record: &Record,
+    record_of: impl Fn(BlobId) -> Result<Option<Record>, E>,
+    has_payload: impl Fn(ContentHash) -> Result<bool, E>,
+) -> Result<Option<Wait>, E> {
+    if let Some(archived) = archived_as(blob, covered, record)
+        && !record_of(archived)?.is_some_and(|stored| has_caught_up(&stored, covered))
+    {
+        return Ok(Some(Wait::Archive(archived)));
+    }
+    let mut first_absent = None;
+    for successor in record.versions().iter().filter(|version| version.dominates(covered)) {
+        match successor.content.payload() {
+            Some(payload) if !has_payload(payload.hash)? => first_absent = first_absent.or(Some(payload.hash)),
+            Some(_) | None => return Ok(None),
+        }
+    }
+    Ok(first_absent.map(Wait::Payload))
+}
+
+/// The GUID under which `covered` was archived when the record of `key` became `new`; `None` if it was not archived.
+fn archived_as(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
+    let object = covered.object()?;
+    let winner = new.winner()?;
+    let since = winner.archived_since()?;
+    let is_replaced = since <= covered.written() && winner.written() != covered.written() && !is_planted(Bug::ArchiveNotAwaited);
+    is_replaced.then_some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
+}
+
+/// Whether an archived record is from after the version `covered` of its key was replaced.
+fn has_caught_up(archived: &Record, covered: &Version) -> bool {
+    archive::key_of(archived).is_some_and(|(_, stamp)| stamp > covered.stamp)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+    use crate::fixture::{node, payload, write};
+    use crate::item::KeyHash;
+    use crate::version::Content;
+
+    const BLOB: BlobId = BlobId(uuid::Uuid::from_u128(1));
+
+    fn hash(n: u8) -> ContentHash {
+        ContentHash::of(&[n])
+    }
+
+    /// A record whose only version has payload 1.
+    fn first() -> Record {
+        Record::from(vec![write(&Record::default(), node(1), 1, payload(1))])
+    }
+
+    /// The record after concurrent writes over [`first`].
+    fn overwritten(contents: Vec<Content>) -> Record {
+        Record::from((2..).zip(contents).map(|(n, content)| write(&first(), node(n), 2, content)).collect::<Vec<_>>())
+    }
+
+    fn wait_of_first(record: &Record, here: &[ContentHash]) -> Option<Wait> {
+        let Ok(found) = wait::<Infallible>(BLOB, &first().versions()[0], record, |_| Ok(None), |hash| Ok(here.contains(&hash)));
+        found
+    }
+
+    #[test]
+    fn a_covered_version_waits_until_any_of_its_successors_is_readable() {
+        assert_eq!(wait_of_first(&overwritten(vec![payload(2)]), &[]), Some(Wait::Payload(hash(2))));
+        for here in [hash(2), hash(3)] {
+            assert_eq!(wait_of_first(&overwritten(vec![payload(2), payload(3)]), &[here]), None);
+        }
+        assert_eq!(wait_of_first(&overwritten(vec![payload(2), Content::Tombstone]), &[]), None);
+    }
+
+    #[test]
+    fn only_the_versions_that_change_are_kept_or_removed() {
+        let sibling = write(&Record::default(), node(9), 1, payload(9));
+        let [mut old, mut new] = [first(), overwritten(vec![payload(2)])];
+        old.insert(sibling.clone());
+        new.insert(sibling);
+        assert_eq!(Vec::from_iter(newly_kept(&old, &new)), [hash(2)]);
+        assert_eq!(Vec::from_iter(removed_versions(&old, &new).map(|(_, hash)| hash)), [hash(1)]);
+    }
+
+    #[test]
+    fn a_pin_a_use_or_another_name_prevents_a_handoff() {
+        let names = |state| Names::and(None, RecordKey { hash: KeyHash(1), blob: BLOB }, StateHash(state));
+        let claimed = References { is_claimed: true, ..References::default() };
+        assert!(claimed.allow_handoff(names(1), Some(names(1))));
+        assert!(!claimed.allow_handoff(names(1), Some(names(2))));
+        assert!(!References { is_pinned: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
+        assert!(!References { is_in_use: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
+    }
+}
