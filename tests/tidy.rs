@@ -118,13 +118,13 @@ fn node_is_implemented_in_one_place(files: &Files) -> Vec<String> {
     outside.filter(|(_, code)| code.lines().any(implements_node)).map(|(path, _)| format!("{path}: `impl Node` belongs in node/")).collect()
 }
 
-/// `Placement` and `Writes` own their state: all their fields are private.
+/// `Placement`, `RecordSync` and `Writes` own their state: all their fields are private.
 fn state_machines_hide_their_fields(files: &Files) -> Vec<String> {
     let hides = |name: &str| {
         let fields = |code: String| Some(code.split_once(&format!("struct {name} {{"))?.1.split_once('}')?.0.to_owned());
         product(files, "src/protocol/").find_map(|(_, code)| fields(code)).is_some_and(|fields| !words(&fields).contains(&"pub"))
     };
-    let exposed = ["Placement", "Writes"].into_iter().filter(|name| !hides(name));
+    let exposed = ["Placement", "RecordSync", "Writes"].into_iter().filter(|name| !hides(name));
     exposed.map(|name| format!("{name} must be a struct of the core with only private fields")).collect()
 }
 
@@ -337,7 +337,8 @@ mod tests {
     #[test]
     fn a_visible_field_of_a_state_machine_is_found() {
         let placement = ("src/protocol/placement.rs", "pub struct Placement { queue: Queue }");
-        let check = |code| count(state_machines_hide_their_fields, &[placement, ("src/protocol/writes.rs", code)]);
+        let sync = ("src/protocol/sync.rs", "pub struct RecordSync { rumors: Queue }");
+        let check = |code| count(state_machines_hide_their_fields, &[placement, sync, ("src/protocol/writes.rs", code)]);
         assert_eq!(["pub struct Writes { a: u8 }", "pub struct Writes { a: u8, pub(crate) b: u8 }", ""].map(check), [0, 1, 1]);
     }
 

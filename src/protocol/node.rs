@@ -72,16 +72,11 @@ use crate::placement::acks::{Copies, Owed};
 use crate::placement::transfer::Transfers;
 use crate::schedule::Schedule;
 use crate::store::Store;
-use crate::sync::reconciliation::{Reconciliation, ReconciliationStep, Served};
 use crate::sync::records::Records;
-use crate::sync::rumors::RumorQueues;
-use crate::sync::snapshot::{Question, Snapshot};
-use crate::sync::visibility::Visibility;
+use crate::sync::{RecordSync, SyncPurpose};
 use crate::wire::{Envelope, VERSION};
 use crate::writes::{WritePurpose, Writes};
 
-/// Time between two exchanges that a node begins, jittered by a tenth.
-pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most senders whose misbehaviour is counted separately. Further senders are counted together.
 pub const MAX_SENDERS: usize = 1024;
 
@@ -149,12 +144,9 @@ enum Purpose {
     Exchange(NodeId),
     /// Takes the place of an exchange with a member of a closed network that may not know this node yet.
     Admission(NodeId),
-    Reconcile(NodeId, ReconciliationStep),
-    Snapshot(NodeId, Question),
+    Sync(NodeId, SyncPurpose),
     /// Whether the whole lists are exchanged.
     Members(NodeId, bool),
-    Rumors(NodeId),
-    Show(NodeId),
     Acks(NodeId),
     Grants(NodeId),
     Holds(NodeId, ClientCall),
@@ -243,9 +235,6 @@ pub struct Node<S> {
     started: Instant,
     writes: Writes,
     repair: recovery::Repair,
-    visibility: Visibility,
-    /// The oldest first.
-    visibility_waits: Vec<sync::VisibilityWait>,
     /// Failed calls about the history that the replica has not heard of yet.
     unanswered: Vec<(NodeId, HistoryPurpose)>,
     uniqueness: Uniqueness,
@@ -260,10 +249,7 @@ pub struct Node<S> {
     last_reachability: Reachability,
     /// Members without relays that this node could not call back.
     uncallable: Incidents<()>,
-    rumor_queues: RumorQueues,
-    reconciliation: Reconciliation,
-    served: Served,
-    snapshot: Snapshot,
+    sync: RecordSync,
     transfers: Transfers,
     placement: Placement,
     copies: Copies,
@@ -275,15 +261,11 @@ pub struct Node<S> {
     after: BTreeMap<PersistId, After>,
     /// Records whose acks may have become due.
     acks_due: BTreeSet<RecordKey>,
-    exchanged: BTreeSet<NodeId>,
     counters: Counters,
     misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
     rng: ChaCha8Rng,
     ids: Sequence,
-    next_exchange: Instant,
     next_refill: Instant,
-    /// If the disk has no room, records are not compared before this time.
-    next_without_room: Instant,
     refill_after: Option<crate::model::ids::ContentHash>,
     /// Shows that this node is out of its closed network. It then neither calls others nor answers them.
     expelled: Option<Expulsion>,
@@ -347,8 +329,6 @@ impl<S: Store> Node<S> {
             started: now.instant,
             writes: Writes::new(store.pins()?, me.id, now.instant),
             repair: recovery::Repair::default(),
-            visibility: Visibility::default(),
-            visibility_waits: vec![],
             unanswered: vec![],
             placement: Placement::new(config.placement, store.layout()?),
             ledger: store.ledger()?,
@@ -367,10 +347,7 @@ impl<S: Store> Node<S> {
             lan: config.heartbeats.then(|| Lan::new(now.instant)),
             probes: Probes::default(),
             vouches: Schedule::default(),
-            rumor_queues: RumorQueues::default(),
-            reconciliation: Reconciliation::default(),
-            served: Served::default(),
-            snapshot: Snapshot::default(),
+            sync: RecordSync::new(now.instant),
             transfers: Transfers::default(),
             copies: Copies::default(),
             owed: Owed::default(),
@@ -379,14 +356,11 @@ impl<S: Store> Node<S> {
             held_back: vec![],
             after: BTreeMap::new(),
             acks_due: BTreeSet::new(),
-            exchanged: BTreeSet::new(),
             counters: Counters::default(),
             misbehaviour: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(seed),
             ids: Sequence::default(),
-            next_exchange: now.instant,
             next_refill: now.instant,
-            next_without_room: now.instant,
             refill_after: None,
             expelled: own.iter().find_map(Member::expulsion),
             expelling: vec![],
@@ -470,19 +444,15 @@ impl<S: Store> Node<S> {
             self.history_clients.deadline(),
             self.writes.deadline(),
             self.repair_deadline(),
-            self.visibility.deadline(),
-            self.visibility_waits.first().map(|wait| wait.until),
             self.membership.deadline(),
             self.contacts.deadline(),
             self.probes.deadline(),
             self.vouches.first(),
-            self.rumor_queues.deadline(),
             self.transfers.deadline(),
             self.placement.deadline(),
             self.copies.deadline(),
             self.lan.as_ref().map(Lan::deadline),
-            self.snapshot.deadline(),
-            Some(self.next_exchange),
+            Some(self.sync.deadline()),
             (!self.held_back.is_empty()).then_some(Instant(0)),
             Some(self.next_refill),
             self.expelling.iter().map(|(.., until)| *until).min(),
@@ -538,10 +508,10 @@ impl<S: Store> Node<S> {
                 self.counters.refutations += 1;
                 out.push(Output::Event(Event::Refuted(incarnation)));
             }
-            self.rumor_queues.spread_member(self.id(), None);
+            self.sync.rumors().spread_member(self.membership.me().id, None);
         }
         if let Some((call, written, key, copying)) = after.write {
-            self.push_fresh(key, &[]);
+            self.with_sync(now, out, |sync, cx| sync.push_fresh(cx, key, &[]));
             self.acknowledge(now, call, written, copying, out);
         }
         Ok(())
@@ -587,7 +557,7 @@ impl<S: Store> Node<S> {
     fn end_waits(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
         self.stop_writes(&WriteError::Unavailable(Unavailable::Stopping), out);
-        self.end_visibility_waits(Instant(u64::MAX), out);
+        self.sync.end_waits(Instant(u64::MAX), out);
         self.placement.stop(out);
         self.end_copy_waits(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
@@ -649,11 +619,8 @@ impl<S: Store> Node<S> {
         self.lan.iter().for_each(Lan::check);
         self.probes.check();
         self.callbacks.check();
-        self.rumor_queues.check();
-        self.reconciliation.check();
-        self.served.check();
+        self.sync.check();
         self.transfers.check();
-        self.snapshot.check();
         self.owed.check();
     }
 }

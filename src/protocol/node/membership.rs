@@ -20,7 +20,7 @@ use crate::model::time::{Instant, Now};
 use crate::node::trust::Informant;
 use crate::node::{Acceptance, After, Node, Purpose, refuse};
 use crate::store::Store;
-use crate::sync::rumors::{FAN_OUT, MAX_PUSHED_ON};
+use crate::sync::rumors::MAX_PUSHED_ON;
 use crate::wire::{Answer, Heartbeat, Introduction, Join, MembersRequest, Probe, Probed, Request, Rumors, VERSION};
 
 /// Most probes under way on behalf of other nodes. Beyond that, this node answers at once that it does not reach the
@@ -41,10 +41,10 @@ impl<S: Store> Node<S> {
                 self.counters.suspicions_false += 1;
                 out.push(Output::Event(Event::MemberChanged(from, MemberState::Alive)));
                 if let Some(suspicion) = suspicion {
-                    self.rumor_queues.push_suspicion(from, suspicion);
+                    self.sync.rumors().push_suspicion(from, suspicion);
                 }
             }
-            Heard::Mistaken => self.rumor_queues.push_member(from, from),
+            Heard::Mistaken => self.sync.rumors().push_member(from, from),
         }
     }
 
@@ -59,14 +59,14 @@ impl<S: Store> Node<S> {
     pub(super) fn merge_members(&mut self, now: Now, from: NodeId, claims: Vec<Member>, out: &mut Outbox) {
         let changed = self.take_members(now, Informant::Node(from), claims, out);
         if changed.len() <= MAX_PUSHED_ON {
-            changed.into_iter().for_each(|id| self.rumor_queues.spread_member(id, Some(from)));
+            changed.into_iter().for_each(|id| self.sync.rumors().spread_member(id, Some(from)));
         }
     }
 
     /// Merges claims and suspicions that another node pushed, and pushes on those that are new here.
     pub(super) fn on_member_rumors(&mut self, now: Now, from: NodeId, members: Vec<Member>, suspicions: Vec<Suspicion>, out: &mut Outbox) {
         for id in self.take_members(now, Informant::Node(from), members, out) {
-            self.rumor_queues.spread_member(id, Some(from));
+            self.sync.rumors().spread_member(id, Some(from));
         }
         // This node does not probe the suspects because of others' suspicions: if every node did, there would be a
         // storm of probes.
@@ -129,17 +129,9 @@ impl<S: Store> Node<S> {
         }
         self.keep_members(merged.changed, merged.refute, out);
         if lonely && self.membership.live_count() > 0 {
-            self.next_exchange = now.instant;
+            self.sync.hurry_exchange(now.instant);
         }
         changed
-    }
-
-    /// Pushes news of members to a few random live peers when it is due.
-    pub(super) fn push_news(&mut self, now: Now) {
-        let Some(news) = self.rumor_queues.due_news(now.instant) else { return };
-        for peer in self.membership.pick_some(FAN_OUT, &news.except(), &mut self.rng) {
-            self.rumor_queues.push_news(peer, &news);
-        }
     }
 
     /// An exchange compared the fingerprints of the member lists.
@@ -237,7 +229,7 @@ impl<S: Store> Node<S> {
         // A node that calls a suspect tells it of the suspicion, so that it can refute it sooner (Lifeguard's buddy
         // system, section IV-C).
         if let Some(suspicion) = self.membership.suspicion(peer) {
-            self.rumor_queues.push_suspicion(peer, suspicion);
+            self.sync.rumors().push_suspicion(peer, suspicion);
         }
     }
 
@@ -306,7 +298,7 @@ impl<S: Store> Node<S> {
             Doubt::Raised => out.push(Output::Event(Event::MemberChanged(suspicion.id, MemberState::Suspect))),
             Doubt::Confirmed => self.counters.confirmations += 1,
         }
-        self.rumor_queues.spread_suspicion(suspicion, from);
+        self.sync.rumors().spread_suspicion(suspicion, from);
     }
 
     /// Calls the members that this node itself suspects, and tells them of the suspicion.
@@ -323,7 +315,7 @@ impl<S: Store> Node<S> {
         self.counters.deaths += dead.len() as u64;
         let ids: Vec<NodeId> = dead.iter().map(|member| member.id).collect();
         self.keep_members(dead, None, out);
-        ids.into_iter().for_each(|id| self.rumor_queues.spread_member(id, None));
+        ids.into_iter().for_each(|id| self.sync.rumors().spread_member(id, None));
     }
 
     /// A peer asks whether this node reaches another one. Returns the answer, or `None` if it has to wait for that
@@ -360,7 +352,7 @@ impl<S: Store> Node<S> {
     /// Notices when this node is late. An exchange is due each second, so its delay shows how late the node is with
     /// everything.
     pub(super) fn notice_lateness(&mut self, now: Now) {
-        if now.instant.since(self.next_exchange) > LATE {
+        if now.instant.since(self.sync.next_exchange()) > LATE {
             self.membership.on_late(now.instant);
         }
     }
@@ -503,7 +495,7 @@ impl<S: Store> Node<S> {
         let root = self.records.summary().root();
         let member = self.membership.me().clone();
         let payload_bytes = self.records.store().payload_bytes().unwrap_or_default();
-        let exchanged = std::mem::take(&mut self.exchanged);
+        let exchanged = self.sync.take_exchanged();
         let history = self.history.founding().map(|founding| founding.id);
         let may_found = history.is_none() && member.may_vote() && self.contacts.bootstraps().first() == Some(&address);
         let (wanted, messages) = (self.transfers.count() as u64, self.history.delivered());
@@ -547,7 +539,7 @@ impl<S: Store> Node<S> {
             Err(error) => out.push(Output::Reply(call, Reply::Forget(Err(error)))),
             Ok(member) => {
                 out.push(Output::Event(Event::MemberChanged(id, member.state)));
-                self.rumor_queues.spread_member(id, None);
+                self.sync.rumors().spread_member(id, None);
                 let after = After { forgotten: Some((call, member.clone())), ..After::default() };
                 self.persist(Persist { members: vec![member], ..Persist::default() }, after, out);
             }

@@ -15,6 +15,7 @@ use crate::model::time::Now;
 use crate::node::{Node, Purpose};
 use crate::placement::Placement;
 use crate::store::Store;
+use crate::sync::SyncPurpose;
 use crate::sync::reconciliation::{BUSY, items_of, sketches_of};
 use crate::sync::snapshot::page_of;
 use crate::wire::{
@@ -67,8 +68,8 @@ impl<S: Store> Node<S> {
                 self.with_placement(now, out, |placement, cx| placement.merge_layout(cx, from, theirs));
                 Answer::Layout(self.placement.layout().clone())
             }
-            Request::Exchange(digest) => Answer::Exchange(self.compare(now, from, digest)),
-            Request::Cells(cells) => match self.served.cells(self.membership.account(from), &cells, now.instant) {
+            Request::Exchange(digest) => Answer::Exchange(self.compare(now, from, digest, out)),
+            Request::Cells(cells) => match self.sync.on_cells(&self.membership, from, &cells, now.instant) {
                 Ok(cells) => Answer::Cells(cells),
                 Err(refusal) => return Ok(Some(Err(refusal))),
             },
@@ -132,9 +133,11 @@ impl<S: Store> Node<S> {
         }
         self.charge(now, peer, allowance::of_request(request));
         match request {
-            Request::Cells(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_) if self.snapshot.is_under_way() => Err(BUSY),
+            Request::Cells(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_) if self.sync.is_taking_snapshot() => {
+                Err(BUSY)
+            }
             Request::Partitions(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_) | Request::Snapshot(_) => {
-                self.served.enter((self.membership.account(peer), self.membership.has_met(peer)), now.instant)
+                self.sync.enter_session(&self.membership, peer, now.instant)
             }
             Request::Exchange(_)
             | Request::Cells(_)
@@ -279,8 +282,8 @@ impl<S: Store> Node<S> {
             }
             (Purpose::Freeze(peer), Answer::Frozen(frozen)) => self.on_frozen(peer, Some(*frozen)),
             (Purpose::Exchange(peer), Answer::Exchange(theirs)) => self.on_compared(now, peer, theirs, out),
-            (Purpose::Reconcile(peer, step), answer) => self.on_step(now, peer, &step, answer, out)?,
-            (Purpose::Snapshot(peer, asked), answer) => self.on_snapshot(now, peer, asked, answer, out)?,
+            (Purpose::Sync(peer, SyncPurpose::Reconcile(step)), answer) => self.on_step(now, peer, &step, answer, out)?,
+            (Purpose::Sync(peer, SyncPurpose::Snapshot(asked)), answer) => self.on_snapshot(now, peer, asked, answer, out)?,
             (Purpose::Probe(_), Answer::Probe(_)) | (Purpose::Warning(_), Answer::Taken(_)) => {}
             (Purpose::Ask(helper, about), Answer::Probe(probed)) => {
                 self.on_probed(now, about, Some(probed.alive && self.is_witness(helper, about)), out)
@@ -308,8 +311,10 @@ impl<S: Store> Node<S> {
             (Purpose::Placement(peer, asked), answer) if asked.expects(&answer) => {
                 self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, Some(answer)))
             }
-            (Purpose::Rumors(peer), Answer::Taken(_)) => self.rumor_queues.on_ended(peer, true),
-            (Purpose::Show(peer), Answer::Taken(_)) => self.visibility.on_ended(peer, true, out),
+            (Purpose::Sync(peer, SyncPurpose::Rumors), Answer::Taken(_)) => self.sync.rumors().on_ended(peer, true),
+            (Purpose::Sync(peer, SyncPurpose::Show), Answer::Taken(_)) => {
+                self.with_sync(now, out, |sync, cx| sync.on_show_ended(cx, peer, true))
+            }
             (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.ledger, out),
             (Purpose::Acks(_), Answer::Taken(_)) => {}
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out),
@@ -339,14 +344,11 @@ impl<S: Store> Node<S> {
             lan.on_sign_of_life(peer);
         }
         match purpose {
-            Purpose::Reconcile(_, step) => self.on_step_failed(&step, &error),
-            Purpose::Snapshot(peer, asked) => self.on_no_snapshot(now, peer, asked, &error),
+            Purpose::Sync(peer, asked) => self.with_sync(now, out, |sync, cx| sync.on_failed(cx, peer, asked, &error)),
             Purpose::History(peer, asked) => self.unanswered.push((peer, asked)),
             Purpose::Write(peer, asked) => self.with_writes(now, out, |writes, cx| writes.on_answer(cx, peer, asked, None)),
             Purpose::CatchUp(_, number) => self.on_catch_up_failed(now, number, &error),
             Purpose::Freeze(peer) => self.on_frozen(peer, None),
-            Purpose::Rumors(peer) => self.rumor_queues.on_ended(peer, false),
-            Purpose::Show(peer) => self.visibility.on_ended(peer, false, out),
             Purpose::Placement(peer, asked) => self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, None)),
             Purpose::Holds(_, call) => self.on_search_answer(call, None, out),
             Purpose::Introduction(address, call) => self.on_introduced(now, &address, call, Err(error), out),
@@ -395,17 +397,15 @@ impl<S: Store> Node<S> {
             Purpose::Witness(_) | Purpose::Callback(..) => false,
             // These calls spread news about a member. If their failures counted, one suspicion that is told to all
             // would cause the next ones.
-            Purpose::Rumors(_) | Purpose::Members(..) => false,
+            Purpose::Sync(_, SyncPurpose::Rumors) | Purpose::Members(..) => false,
             Purpose::Placement(_, asked) => asked.detects_failures(),
-            Purpose::Reconcile(..)
-            | Purpose::Snapshot(..)
+            Purpose::Sync(_, SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) | SyncPurpose::Show)
             | Purpose::History(..)
             | Purpose::Write(..)
             | Purpose::CatchUp(..)
             | Purpose::Freeze(_)
             | Purpose::Acks(_)
             | Purpose::Holds(..)
-            | Purpose::Show(_)
             | Purpose::Grants(_)
             | Purpose::Warning(_)
             | Purpose::Introduction(..)
@@ -420,8 +420,7 @@ impl Purpose {
     fn peer(&self) -> Option<NodeId> {
         match self {
             Self::Exchange(peer)
-            | Self::Reconcile(peer, _)
-            | Self::Snapshot(peer, _)
+            | Self::Sync(peer, _)
             | Self::Admission(peer)
             | Self::Members(peer, _)
             | Self::Probe(peer)
@@ -435,8 +434,6 @@ impl Purpose {
             | Self::Callback(peer, _)
             | Self::Warning(peer)
             | Self::Placement(peer, _)
-            | Self::Rumors(peer)
-            | Self::Show(peer)
             | Self::Acks(peer)
             | Self::Grants(peer)
             | Self::Holds(peer, _) => Some(*peer),

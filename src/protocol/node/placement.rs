@@ -81,7 +81,7 @@ impl<S: Store> Node<S> {
                     out.push(Output::Persist(persist));
                 }
                 Effect::Answer(call, answer) => out.push(Output::Answer(call, Ok(self.envelope(answer)))),
-                Effect::Push(peer, key, ack) => self.rumor_queues.push(peer, key, Some(ack)),
+                Effect::Push(peer, key, ack) => self.sync.rumors().push(peer, key, Some(ack)),
                 Effect::Charge(peer, price) => self.charge(now, peer, price),
                 Effect::Output(output) => out.push(output),
             }
@@ -332,7 +332,7 @@ impl<S: Store> Node<S> {
                 None => self.membership.pick_some(ask.count, &ask.asked, &mut self.rng),
             };
             for peer in &peers {
-                self.rumor_queues.push(*peer, ask.key, Some(ask.ack));
+                self.sync.rumors().push(*peer, ask.key, Some(ask.ack));
             }
             self.copies.on_asked(ask.call, &peers);
         }

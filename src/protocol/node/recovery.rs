@@ -84,7 +84,7 @@ impl<S: Store> Node<S> {
             None => {}
         }
         // A snapshot brings most of the records more cheaply.
-        let has_room = self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_RECORDS && !self.snapshot.is_under_way();
+        let has_room = self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_RECORDS && !self.sync.is_taking_snapshot();
         let Some(catch_up) = self.repair.catch_up.as_mut().filter(|_| has_room) else { return Ok(()) };
         match (catch_up.next_call(now.instant), self.membership.target(catch_up.source)) {
             (Some(request), Some(target)) => {

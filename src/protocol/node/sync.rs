@@ -1,60 +1,30 @@
-//! Connects anti-entropy to the rest of the node: exchanges, set reconciliation, snapshots, rumors and
+//! Connects [`RecordSync`] to the rest of the node: exchanges, set reconciliation, snapshots, rumors and
 //! read-after-write.
 //!
 //! About once a second the node starts an **exchange** with a random peer, in which the two compare digests of their
 //! state. If the records differ, a reconciliation or a snapshot follows. Received records are merged by
 //! [`Node::merge_records`].
-//!
-//! For read-after-write consistency, a node pushes a new record to the members and waits for their answers:
-//!
-//! 1. Reads and listings see only what is committed to the store. So a member answers only when its store has every
-//!    pushed version, or a version that supersedes it.
-//! 2. A node waits only for members that it trusts, which are the nodes of its own owner and of the network's founder.
-//!    Otherwise another owner could slow down all writes at this node.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
-use rand::RngExt;
-
-use crate::calls::{ClientCall, PeerCall, Target};
-use crate::io::{CallError, Event, Misbehaviour, Outbox, Output};
+use crate::calls::{ClientCall, PeerCall};
+use crate::io::{Event, Misbehaviour, Outbox, Output};
 use crate::membership::allowance;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::RecordKey;
-use crate::model::member::Member;
 use crate::model::owner::OwnerId;
-use crate::model::record::{Record, record_size};
-use crate::model::summary::Root;
+use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::model::version::Content;
-use crate::node::{After, EXCHANGE_INTERVAL, MAX_RECONCILED_AT_ONCE, Node, Purpose};
+use crate::node::{After, MAX_RECONCILED_AT_ONCE, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::{Present, merged};
-use crate::sync::reconciliation::{BUSY, MAX_CALLS_AT_ONCE, ReconciliationStep, fill, records_of};
-use crate::sync::records::MAX_PENDING;
-use crate::sync::rumors::FAN_OUT;
-use crate::sync::snapshot::{MAX_SOURCES, Question, may_take};
-use crate::sync::visibility::VISIBILITY_TIMEOUT;
-use crate::wire::{
-    Answer, Compared, Digest, FIRST_CELLS, MAX_RECORDS, RECORDS_BUDGET, RecordEntry, RecordsAnswer, RecordsRequest, Request, Rumors,
-    SNAPSHOT_PAGE, Show, SnapshotAnswer, SnapshotRequest, Taken,
-};
-
-/// How often a node without room on its disk compares its records with others'.
-const WITHOUT_ROOM: Duration = Duration::from_secs(30);
-/// After this time a reconciliation with a guest gives way to one with another owner's node.
-const TURN: Duration = Duration::from_secs(2);
-/// How much of the overlay the pages of a snapshot may fill. The rest is left to clients' writes and to rumors.
-const SHARE: usize = MAX_PENDING / 4 * 3;
-/// Most members to which a node shows a record.
-const MAX_MEMBERS: usize = 32;
-/// Most calls of others that wait here. Each member makes one at a time.
-const MAX_CALLS: usize = 2 * MAX_MEMBERS;
-/// Most of these calls from one node, or from all nodes of a guest.
-const MAX_CALLS_OF_ONE: usize = 4;
+use crate::sync::reconciliation::{BUSY, ReconciliationStep, records_of};
+use crate::sync::snapshot::Question;
+use crate::sync::{Context, Effect, RecordSync};
+use crate::wire::{Answer, Compared, Digest, RecordEntry, RecordsAnswer, RecordsRequest, Request, Rumors, Show, Taken};
 
 /// How records came here, which decides whether they are pushed on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,53 +39,54 @@ pub(super) enum Via {
     CatchUp,
 }
 
-/// A peer's call that waits for this node's disk.
-#[derive(Debug)]
-pub(super) struct VisibilityWait {
-    call: PeerCall,
-    account: NodeId,
-    pub(super) until: Instant,
-    /// The records that the store does not cover yet.
-    lacking: BTreeMap<RecordKey, Record>,
-}
-
 impl<S: Store> Node<S> {
+    /// Runs one step of [`RecordSync`], and performs its effects.
+    pub(super) fn with_sync<T>(&mut self, now: Now, out: &mut Outbox, step: impl FnOnce(&mut RecordSync, &mut Context<'_, S>) -> T) -> T {
+        let Self { sync, membership: members, records, counters, rng, .. } = self;
+        let mut cx = Context { now: now.instant, members, records, counters, rng, effects: Vec::new() };
+        let result = step(sync, &mut cx);
+        for effect in cx.effects {
+            match effect {
+                Effect::Call(target, request, peer, asked) => self.call(target, request, Purpose::Sync(peer, asked), out),
+                Effect::Exchange(peer) => self.begin_exchange(now, peer, out),
+                Effect::Reconciled(peer) => self.on_reconciled(peer),
+                Effect::Malformed(peer, why) => self.misbehaved(peer, Misbehaviour::Malformed, why.into(), out),
+                Effect::Output(output) => out.push(output),
+            }
+        }
+        result
+    }
+
     /// The digest with which this node opens an exchange.
     pub(super) fn digest(&self, now: Now) -> Digest {
-        let occupied = self.snapshot.is_under_way() || self.reconciliation.is_occupied(now.instant) && self.lingering_guest(now).is_none();
         Digest {
             root: self.records.summary().root(),
             members: self.membership.fingerprint() ^ self.placement.fingerprint().map_or(0, u64::from),
             history: self.history.fingerprint(),
-            occupied,
+            occupied: self.sync.is_occupied(&self.membership, now.instant),
         }
     }
 
     /// A peer opens an exchange, and the answer says what differs. If the records differ and there is a place for the
     /// peer, it gets the first cells too. This node never refuses an exchange, because the exchange is a heartbeat too.
-    pub(super) fn compare(&mut self, now: Now, peer: NodeId, theirs: Digest) -> Compared {
+    pub(super) fn compare(&mut self, now: Now, peer: NodeId, theirs: Digest, out: &mut Outbox) -> Compared {
         let ours = self.digest(now);
         let members = (ours.members != theirs.members).then(|| self.membership.fingerprint());
         let history = self.history.head().filter(|_| ours.history != theirs.history);
         let (grants, layout) = (self.ledger_fingerprint(peer), members.and(self.placement.fingerprint()));
         let unreached = self.membership.is_silent(peer);
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
-            self.served.close(self.membership.account(peer));
+            self.sync.close_session(&self.membership, peer);
             self.on_reconciled(peer);
             return Compared { members, history, grants, layout, unreached, ..Compared::default() };
         }
-        let (sketch, met) = (self.records.summary().sketch(), self.membership.has_met(peer));
-        let number = self.rng.random();
-        // A node that takes a snapshot gets all records from it, so it needs no cells.
-        let wanted = !theirs.occupied && !self.snapshot.is_under_way();
-        let opened = wanted && self.served.open((self.membership.account(peer), met), number, sketch, now.instant);
-        let cells = if opened { sketch.cells().iter().take(FIRST_CELLS).copied().collect() } else { vec![] };
-        Compared { members, history, grants, layout, unreached, root: Some(ours.root), sketch: opened.then_some(number), cells }
+        let (sketch, cells) = self.with_sync(now, out, |sync, cx| sync.open_session(cx, peer, theirs.occupied)).unzip();
+        Compared { members, history, grants, layout, unreached, root: Some(ours.root), sketch, cells: cells.unwrap_or_default() }
     }
 
     /// The answer to an exchange that this node opened.
     pub(super) fn on_compared(&mut self, now: Now, peer: NodeId, theirs: Compared, out: &mut Outbox) {
-        self.exchanged.insert(peer);
+        self.sync.on_exchanged(peer);
         self.check_reachability(now, peer, theirs.unreached, out);
         self.compare_histories(now, peer, theirs.history, out);
         let Some(target) = self.membership.target(peer) else { return };
@@ -129,43 +100,7 @@ impl<S: Store> Node<S> {
         } else {
             self.readiness.has_compared_ledger |= self.is_own(peer);
         }
-        let Some(root) = theirs.root.filter(|root| *root != self.records.summary().root()) else {
-            self.counters.exchanges_equal += 1;
-            self.on_reconciled(peer);
-            return;
-        };
-        if self.lingering_guest(now).is_some_and(|guest| guest != self.membership.account(peer)) {
-            self.end_reconciliation();
-        }
-        if self.rests_for_want_of_room(now) || self.prefers_snapshot(now, peer, &target, root, out) {
-            return;
-        }
-        match theirs.sketch {
-            Some(number) => {
-                if self.reconciliation.gives_way(now.instant) {
-                    self.end_reconciliation();
-                }
-                self.reconciliation.begin(target, root, (number, &theirs.cells), &self.records, now.instant, &mut self.counters);
-            }
-            None => self.counters.reconciliations_refused += u64::from(!self.reconciliation.is_occupied(now.instant)),
-        }
-    }
-
-    /// The account of the guest with which this node reconciles, if it has had its [`TURN`].
-    fn lingering_guest(&self, now: Now) -> Option<NodeId> {
-        let peer = self.reconciliation.peer().filter(|peer| !self.membership.trusts(*peer))?;
-        (self.reconciliation.age(now.instant) >= TURN).then(|| self.membership.account(peer))
-    }
-
-    /// Whether to skip comparing records because the disk is at its reserve. Once every [`WITHOUT_ROOM`] the node
-    /// compares them all the same, because others may have deleted something.
-    fn rests_for_want_of_room(&mut self, now: Now) -> bool {
-        let is_full = !self.records.has_room_on_disk(0);
-        if is_full && now.instant >= self.next_without_room {
-            self.next_without_room = now.instant + WITHOUT_ROOM;
-            return false;
-        }
-        is_full
+        self.with_sync(now, out, |sync, cx| sync.on_compared(cx, peer, target, &theirs));
     }
 
     /// A peer gives records and asks for others.
@@ -178,7 +113,7 @@ impl<S: Store> Node<S> {
     ) -> Result<RecordsAnswer, StoreError> {
         self.merge_records(now, from, request.give, Via::Given, out)?;
         if request.last {
-            self.served.close(self.membership.account(from));
+            self.sync.close_session(&self.membership, from);
         }
         records_of(&request.ask, &self.records)
     }
@@ -192,106 +127,29 @@ impl<S: Store> Node<S> {
         answer: Answer,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let fits = if let Answer::Records(answer) = answer {
-            let changed = self.merge_records(now, peer, answer.give.clone(), Via::Requested, out)?;
-            if self.renounced.is_some() {
-                return Ok(());
-            }
-            self.reconciliation.on_records(step, &answer, &changed, &self.records)?
-        } else {
-            self.reconciliation.on_told(step, answer, &self.records, &mut self.counters)?
+        let Answer::Records(answer) = answer else {
+            return self.with_sync(now, out, |sync, cx| sync.on_search_answer(cx, peer, step, answer));
         };
-        if !fits {
-            self.misbehaved(peer, Misbehaviour::Malformed, "the response does not match the request".into(), out);
-            self.end_reconciliation();
+        let changed = self.merge_records(now, peer, answer.give.clone(), Via::Requested, out)?;
+        if self.renounced.is_some() {
+            return Ok(());
         }
-        Ok(())
+        self.with_sync(now, out, |sync, cx| sync.on_records_merged(cx, peer, step, &answer, &changed))
     }
 
-    /// A step of a reconciliation brought no answer.
-    pub(super) fn on_step_failed(&mut self, step: &ReconciliationStep, error: &CallError) {
-        if self.reconciliation.is_current(step) {
-            self.counters.reconciliations_refused += u64::from(*error == CallError::Busy);
-            self.end_reconciliation();
-        }
-    }
-
-    /// Makes the calls of the reconciliation under way that can be made now.
-    pub(super) fn reconcile(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+    /// Makes the calls of the snapshot and of the reconciliation that can be made now.
+    pub(super) fn request_records(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+        let may_persist = self.after.len() <= MAX_RECONCILED_AT_ONCE;
+        self.with_sync(now, out, |sync, cx| sync.take_snapshot(cx, may_persist));
         // While the disk is behind, or a guest has cost much, this node would drop most records. It asks for them
         // later.
         let keeps_up = !self.records.store().is_behind()
-            && self.reconciliation.peer().is_none_or(|peer| self.debt(now, peer) < allowance::PAUSE_THRESHOLD);
-        while keeps_up && self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_CALLS_AT_ONCE * MAX_RECORDS {
-            let Some((target, request, step)) = self.reconciliation.next_call(&self.records, now.instant, &mut self.counters)? else {
-                break;
-            };
-            let Some(peer) = target.id else { break };
-            self.call(target, request, Purpose::Reconcile(peer, step), out);
-        }
-        if self.reconciliation.is_over() {
-            self.counters.reconciliations_done += 1;
-            if let Some(peer) = self.reconciliation.peer() {
-                self.on_reconciled(peer);
-            }
-            self.end_reconciliation();
-        }
-        Ok(())
+            && self.sync.reconciling_with().is_none_or(|peer| self.debt(now, peer) < allowance::PAUSE_THRESHOLD);
+        let may_ask = keeps_up && self.after.len() <= MAX_RECONCILED_AT_ONCE;
+        self.with_sync(now, out, |sync, cx| sync.reconcile(cx, may_ask))
     }
 
-    fn end_reconciliation(&mut self) {
-        let peer: Vec<NodeId> = self.reconciliation.peer().into_iter().collect();
-        for key in self.reconciliation.end() {
-            self.push_fresh(key, &peer);
-        }
-    }
-
-    /// Whether a snapshot, and not a reconciliation, is the way to catch up with a peer whose root differs. If so, the
-    /// snapshot begins, or the peer joins it.
-    fn prefers_snapshot(&mut self, now: Now, peer: NodeId, target: &Target, theirs: Root, out: &mut Outbox) -> bool {
-        // A guest could keep a newcomer waiting.
-        if !self.membership.trusts(peer) {
-            return self.snapshot.is_under_way();
-        }
-        if self.snapshot.is_under_way() {
-            self.snapshot.join(target.clone(), theirs.count);
-            return true;
-        }
-        let reconciles = self.reconciliation.peer().is_some();
-        let begins = !reconciles
-            && may_take(self.records.summary().root(), theirs)
-            && self.snapshot.begin(target.clone(), theirs.count, now.instant);
-        if begins {
-            // Other peers are asked at once whether they have as much, instead of one a second.
-            for other in self.membership.pick_some(MAX_SOURCES - 1, &[peer], &mut self.rng) {
-                self.begin_exchange(now, other, out);
-            }
-        }
-        begins
-    }
-
-    /// Asks for the pages that there is room for, and ends the snapshot when it is complete.
-    pub(super) fn take_snapshot(&mut self, now: Now, out: &mut Outbox) {
-        if !self.snapshot.is_under_way() {
-            return;
-        }
-        loop {
-            let persisting = self.after.len() > MAX_RECONCILED_AT_ONCE;
-            let room = if persisting { 0 } else { SHARE.saturating_sub(self.records.taken()) };
-            let Some((target, question)) = self.snapshot.next(now.instant, room) else { break };
-            self.records.reserve(self.snapshot.reserved());
-            let Some(peer) = target.id else { continue };
-            self.call(target, question.request(), Purpose::Snapshot(peer, question), out);
-        }
-        // The exchange leads to an ordinary reconciliation, in both directions.
-        if let Some(giver) = self.snapshot.end(now.instant) {
-            self.counters.snapshots += 1;
-            self.begin_exchange(now, giver, out);
-        }
-        self.records.reserve(self.snapshot.reserved());
-    }
-
-    /// Handles an answer. If its snapshot has ended meanwhile, the answer changes nothing.
+    /// An answer to a question of a snapshot.
     pub(super) fn on_snapshot(
         &mut self,
         now: Now,
@@ -300,41 +158,11 @@ impl<S: Store> Node<S> {
         answer: Answer,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if self.snapshot.asked(peer) != Some(asked) {
-            return Ok(());
-        }
-        match (asked, answer) {
-            (Question::Partitions, Answer::Partitions(answer)) => {
-                let equal = self.snapshot.on_partitions(peer, &answer.roots, self.records.summary());
-                self.counters.snapshot_partitions_skipped += equal;
-            }
-            (Question::Page(range), Answer::Snapshot(answer)) if self.advances(&range, &answer) => {
-                self.counters.snapshot_pages += 1;
-                self.counters.snapshot_records += answer.give.len() as u64;
-                // The room reserved for this page is released here, and its records take it at once.
-                self.records.reserve(self.snapshot.reserved() - SNAPSHOT_PAGE);
-                let changed = self.merge_records(now, peer, answer.give, Via::Snapshot, out)?;
-                self.snapshot.on_page(peer, answer.next, changed.len(), now.instant);
-            }
-            (Question::Partitions | Question::Page(_), _) => {
-                self.misbehaved(peer, Misbehaviour::Malformed, "the response is not the next page of the requested snapshot".into(), out);
-                self.snapshot.on_failed(peer, false, now.instant);
-            }
+        if let Some(page) = self.with_sync(now, out, |sync, cx| sync.on_snapshot_answer(cx, peer, asked, answer)) {
+            let changed = self.merge_records(now, peer, page.give, Via::Snapshot, out)?;
+            self.sync.on_page_merged(peer, page.next, changed.len(), now.instant);
         }
         Ok(())
-    }
-
-    pub(super) fn on_no_snapshot(&mut self, now: Now, peer: NodeId, asked: Question, error: &CallError) {
-        if self.snapshot.asked(peer) == Some(asked) {
-            self.snapshot.on_failed(peer, *error == CallError::Busy, now.instant);
-        }
-    }
-
-    /// Whether a page ends within its range and leaves a shorter rest of it.
-    fn advances(&self, asked: &SnapshotRequest, answer: &SnapshotAnswer) -> bool {
-        let Some(next) = answer.next.map(|next| self.records.key(next)) else { return true };
-        let farther = asked.after.is_none_or(|after| self.records.key(after) < next);
-        farther && (asked.first..=asked.last).contains(&next.hash.partition())
     }
 
     pub(super) fn on_rumors(&mut self, now: Now, from: NodeId, rumors: Rumors, out: &mut Outbox) -> Result<(), StoreError> {
@@ -419,7 +247,7 @@ impl<S: Store> Node<S> {
         let few = keys.len() <= crate::sync::rumors::MAX_PUSHED_ON;
         if via == Via::Rumor || via == Via::Given && few {
             for key in &keys {
-                self.push_fresh(*key, &[from]);
+                self.with_sync(now, out, |sync, cx| sync.push_fresh(cx, *key, &[from]));
             }
         }
         Ok(keys)
@@ -439,41 +267,10 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_make_visible(&mut self, now: Now, call: ClientCall, blob: BlobId, out: &mut Outbox) {
-        let others = self.membership.others().map(|(member, _)| member.id);
-        let mut live = others.filter(|id| self.membership.is_live(*id) && self.membership.trusts(*id));
-        let members: Vec<NodeId> = live.by_ref().take(MAX_MEMBERS).collect();
-        self.visibility.wait(call, self.records.key(blob), &members, live.next().is_none(), now.instant, out);
+        self.sync.on_make_visible(&self.membership, call, self.records.key(blob), now.instant, out);
         if self.leaving {
-            self.visibility.on_deadline(Instant(u64::MAX), out);
+            self.sync.end_client_waits(Instant(u64::MAX), out);
         }
-    }
-
-    /// Calls the members for which clients wait.
-    pub(super) fn push_for_visibility(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        self.end_visibility_waits(now.instant, out);
-        for member in self.visibility.ready() {
-            let (mut records, mut bytes) = (Vec::new(), 0);
-            while records.len() < MAX_RECORDS
-                && bytes < RECORDS_BUDGET
-                && let Some(key) = self.visibility.take(member)
-            {
-                // The store has every write that was acknowledged, and none that must not leave yet.
-                let Some(versions) = self.records.store().record(key)? else { continue };
-                bytes += record_size(&versions);
-                records.push(RecordEntry { id: key.blob, versions });
-            }
-            match self.membership.target(member) {
-                Some(target) => self.call(target, Request::Show(Show { records }), Purpose::Show(member), out),
-                None => self.visibility.on_ended(member, false, out),
-            }
-        }
-        Ok(())
-    }
-
-    /// Ends the waits of clients and peers that are over by then.
-    pub(super) fn end_visibility_waits(&mut self, now: Instant, out: &mut Outbox) {
-        self.visibility.on_deadline(now, out);
-        out.extend(self.visibility_waits.extract_if(.., |wait| wait.until <= now).map(|wait| Output::Answer(wait.call, Err(BUSY))));
     }
 
     pub(super) fn on_show(&mut self, now: Now, from: NodeId, call: PeerCall, show: Show, out: &mut Outbox) -> Result<(), StoreError> {
@@ -484,43 +281,30 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         let account = self.membership.account(from);
-        let is_full = self.visibility_waits.len() >= MAX_CALLS
-            || self.visibility_waits.iter().filter(|wait| wait.account == account).count() >= MAX_CALLS_OF_ONE;
-        if is_full || self.leaving || !self.records.has_room_on_disk(0) {
+        let keys: Vec<RecordKey> = lacking.keys().copied().collect();
+        if self.leaving || !self.records.has_room_on_disk(0) || !self.sync.await_shown(call, account, lacking, now.instant) {
             out.push(Output::Answer(call, Err(BUSY)));
             return Ok(());
         }
-        let keys: Vec<RecordKey> = lacking.keys().copied().collect();
-        self.visibility_waits.push(VisibilityWait { call, account, until: now.instant + VISIBILITY_TIMEOUT, lacking });
         self.answer_visibility_waits(&keys, out)
     }
 
     /// Looks these records up in the store, and answers the calls that lack nothing any more.
     pub(super) fn answer_visibility_waits(&mut self, keys: &[RecordKey], out: &mut Outbox) -> Result<(), StoreError> {
-        for wait in &mut self.visibility_waits {
-            for key in keys {
-                let Some(shown) = wait.lacking.get(key) else { continue };
-                let stored = self.records.store().record(*key)?.unwrap_or_default();
-                if shown.versions().iter().all(|version| stored.covers(version)) || is_planted(Bug::VisibleEarly) {
-                    wait.lacking.remove(key);
-                }
+        self.sync.check_shown(self.records.store(), keys)?;
+        if self.renounced.is_none() {
+            for call in self.sync.take_covered_calls() {
+                out.push(Output::Answer(call, Ok(self.envelope(Answer::Taken(Taken {})))));
             }
-        }
-        let is_done = |wait: &mut VisibilityWait| wait.lacking.is_empty() && self.renounced.is_none();
-        for wait in self.visibility_waits.extract_if(.., is_done).collect::<Vec<_>>() {
-            out.push(Output::Answer(wait.call, Ok(self.envelope(Answer::Taken(Taken {})))));
         }
         Ok(())
     }
 
     pub(super) fn exchange(&mut self, now: Now, out: &mut Outbox) {
-        if now.instant < self.next_exchange {
+        if now.instant < self.sync.next_exchange() {
             return;
         }
-        // From 0.9 to 1.1 of the interval, so that nodes started together do not stay in step.
-        let thousandths = self.rng.random_range(900..1100_u32);
-        let interval = if self.history_clients.wants_company() { EXCHANGE_INTERVAL / 10 } else { EXCHANGE_INTERVAL };
-        self.next_exchange = now.instant + interval * thousandths / 1000;
+        self.sync.schedule_exchange(now.instant, self.history_clients.wants_company(), &mut self.rng);
         if self.history_clients.wants_company() {
             // As long as fewer than two are met, one of these is a stranger.
             self.membership.pick_some(2, &[], &mut self.rng).into_iter().for_each(|peer| self.begin_exchange(now, peer, out));
@@ -538,38 +322,5 @@ impl<S: Store> Node<S> {
         }
         let request = Request::Exchange(self.digest(now));
         self.call(target, request, Purpose::Exchange(peer), out);
-    }
-
-    /// Pushes a fresh record to a few random live peers, but not to those it came from.
-    pub(super) fn push_fresh(&mut self, key: RecordKey, except: &[NodeId]) {
-        let origins = self.records.record(key).map(|record| record.versions().iter().map(|version| version.origin).collect::<Vec<_>>());
-        let mut except = except.to_vec();
-        except.extend(origins.unwrap_or_default());
-        for peer in self.membership.pick_some(FAN_OUT, &except, &mut self.rng) {
-            self.rumor_queues.push(peer, key, None);
-        }
-    }
-
-    pub(super) fn send_rumors(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
-        for peer in self.rumor_queues.ready() {
-            let Some(target) = self.membership.target(peer) else {
-                self.rumor_queues.on_ended(peer, false);
-                continue;
-            };
-            let batch = self.rumor_queues.take(peer, MAX_RECORDS);
-            let mut keys: VecDeque<RecordKey> = batch.keys.into();
-            let records = fill(&mut keys, &self.records)?;
-            // Records that wait for the disk are pushed again once it has them. The rest goes with the next call.
-            let (acks, later) = batch.acks.into_iter().partition(|ack| records.iter().any(|entry| entry.id == ack.id));
-            self.rumor_queues.put_back(peer, keys, Vec::from_iter::<Vec<_>>(later));
-            let members: Vec<Member> = batch.members.iter().filter_map(|id| self.membership.claim(*id)).collect();
-            let suspicions = batch.suspicions;
-            if records.is_empty() && members.is_empty() && suspicions.is_empty() {
-                self.rumor_queues.on_ended(peer, true);
-                continue;
-            }
-            self.call(target, Request::Rumors(Rumors { records, acks, members, suspicions }), Purpose::Rumors(peer), out);
-        }
-        Ok(())
     }
 }

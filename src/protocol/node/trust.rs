@@ -275,7 +275,7 @@ impl<S: Store> Node<S> {
         self.expel_with_owners(now, &mut members, out);
         for member in &members {
             out.push(Output::Event(Event::MemberChanged(member.id, member.state)));
-            self.rumor_queues.spread_member(member.id, None);
+            self.sync.rumors().spread_member(member.id, None);
         }
         self.persist(Persist { members, ..Persist::default() }, After { forgotten: Some((call, member)), ..After::default() }, out);
     }
@@ -304,7 +304,7 @@ impl<S: Store> Node<S> {
     pub(super) fn notify_expelled(&mut self, now: Now, key: NodeId) {
         if let Some(member) = self.membership.caller(key).filter(|_| now.instant >= self.next_proof) {
             self.next_proof = now.instant + PROOF_INTERVAL;
-            self.rumor_queues.push_member(member.id, member.id);
+            self.sync.rumors().push_member(member.id, member.id);
         }
     }
 

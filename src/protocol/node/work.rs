@@ -25,22 +25,21 @@ impl<S: Store> Node<S> {
         self.make_contacts(now, out);
         self.end_expelling(now, out);
         self.exchange(now, out);
-        self.take_snapshot(now, out);
-        self.reconcile(now, out)?;
+        self.request_records(now, out)?;
         self.notice_solitude(now);
         self.notice_reachability(now, out);
         self.repair_records(now, out)?;
         self.order_writes(now, out)?;
         self.keep_history(now, out);
-        self.push_for_visibility(now, out)?;
+        self.sync.end_waits(now.instant, out);
+        self.with_sync(now, out, |sync, cx| sync.show_records(cx))?;
         self.place_payloads(now, out)?;
         self.refill(now)?;
         self.start_transfers(now, out)?;
         self.send_acks(out)?;
         self.seek_copies(now, out)?;
         self.with_placement(now, out, |placement, cx| placement.seek_second_copies(cx))?;
-        self.push_news(now);
-        self.send_rumors(out)
+        self.with_sync(now, out, |sync, cx| sync.send_rumors(cx))
     }
 
     pub(super) fn call(&mut self, target: Target, request: Request, purpose: Purpose, out: &mut Outbox) {

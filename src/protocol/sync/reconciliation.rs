@@ -188,7 +188,7 @@ impl Reconciliation {
     }
 
     /// The peer answered a question about its set. Returns whether the answer fits the question.
-    pub fn on_told<S: Store>(
+    pub fn on_search_answer<S: Store>(
         &mut self,
         step: &ReconciliationStep,
         answer: Answer,
