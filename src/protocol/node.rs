@@ -33,7 +33,7 @@ mod trust;
 mod work;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -259,8 +259,6 @@ pub struct Node<S> {
     /// Calls that were held back instead of made.
     held_back: Vec<OwnCall>,
     after: BTreeMap<PersistId, After>,
-    /// Records whose acks may have become due.
-    acks_due: BTreeSet<RecordKey>,
     counters: Counters,
     misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
     rng: ChaCha8Rng,
@@ -355,7 +353,6 @@ impl<S: Store> Node<S> {
             calls: BTreeMap::new(),
             held_back: vec![],
             after: BTreeMap::new(),
-            acks_due: BTreeSet::new(),
             counters: Counters::default(),
             misbehaviour: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(seed),
@@ -500,7 +497,7 @@ impl<S: Store> Node<S> {
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
         out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
         self.with_placement(now, out, |placement, cx| placement.on_persisted(cx, persist_id, &after.keys))?;
-        self.acks_due.extend(after.keys);
+        self.owed.reconsider(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
             self.sign_claim(out);

@@ -231,11 +231,21 @@ impl Placement {
         key: RecordKey,
         version: VersionId,
     ) -> Result<Option<Vec<NodeId>>, StoreError> {
-        let Some(copies) = self.copies else { return Ok(None) };
+        if self.copies.is_none() {
+            return Ok(None);
+        }
         let Some(Missing { hash, size, .. }) = payload_of(records, key, version)? else { return Ok(None) };
-        let is_able =
-            |candidate: &Candidate| candidate.id == members.me().id || candidate.offer.fits(size) && members.is_probed(candidate.id);
-        Ok(Some(Ranking::new(hash, &self.candidates).keepers(copies, is_able).into_iter().filter(|id| *id != members.me().id).collect()))
+        Ok(self.other_keepers(members, hash, |candidate| candidate.offer.fits(size) && members.is_probed(candidate.id)))
+    }
+
+    /// The peers that keep a payload, if only this node and the able peers count. `None` if every node keeps
+    /// everything. A write sends its further copies to these peers, so that no copy has to move afterwards.
+    fn other_keepers(&self, members: &Membership, hash: ContentHash, is_able: impl Fn(&Candidate) -> bool) -> Option<Vec<NodeId>> {
+        let copies = self.copies?;
+        let me = members.me().id;
+        let mut keepers = Ranking::new(hash, &self.candidates).keepers(copies, |candidate| candidate.id == me || is_able(candidate));
+        keepers.retain(|id| *id != me);
+        Some(keepers)
     }
 
     /// A peer wants an ack. This node keeps the payload even if it is no keeper, until the keepers have it.

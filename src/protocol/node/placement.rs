@@ -170,8 +170,7 @@ impl<S: Store> Node<S> {
     fn on_payload_here(&mut self, hash: ContentHash, out: &mut Outbox) {
         // Several transfers may fetch one payload. Only the first that reports it counts; the others end with it.
         self.counters.payloads_fetched += u64::from(self.transfers.wants(hash));
-        // Acks may be due for the records that name it.
-        self.acks_due.extend(self.owed.awaiting(hash));
+        self.owed.on_payload(hash);
         for call in self.transfers.drop_want(hash) {
             out.push(Output::Reply(call, Reply::Want(Ok(()))));
         }
@@ -296,7 +295,7 @@ impl<S: Store> Node<S> {
 
     pub(super) fn send_acks(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
         let mut due: BTreeMap<NodeId, Vec<Ack>> = BTreeMap::new();
-        for key in std::mem::take(&mut self.acks_due) {
+        for key in self.owed.take_due() {
             let owed = self.owed.take(key);
             if owed.is_empty() {
                 continue;

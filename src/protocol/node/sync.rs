@@ -172,7 +172,7 @@ impl<S: Store> Node<S> {
             let key = self.records.key(ack.id);
             self.owed.owe(key, ack, from);
             self.with_placement(now, out, |placement, cx| placement.keep_for_ack(cx, from, key, ack.version))?;
-            self.acks_due.insert(key);
+            self.owed.reconsider([key]);
         }
         Ok(())
     }

@@ -136,6 +136,8 @@ pub struct Owed {
     owed: BTreeMap<RecordKey, BTreeSet<(Ack, NodeId)>>,
     /// The payloads that the acks of a record wait for; at most one for each ack.
     awaited: BTreeMap<RecordKey, BTreeSet<ContentHash>>,
+    /// The records whose acks may have become due.
+    due: BTreeSet<RecordKey>,
     len: usize,
 }
 
@@ -152,9 +154,19 @@ impl Owed {
         self.awaited.entry(key).or_default().insert(hash);
     }
 
-    /// The records whose acks wait for this payload. Several blobs may have the same bytes.
-    pub fn awaiting(&self, hash: ContentHash) -> impl Iterator<Item = RecordKey> {
-        self.awaited.iter().filter(move |(_, hashes)| hashes.contains(&hash)).map(|(key, _)| *key)
+    /// A payload has arrived, so the acks that wait for it may be due. Several blobs may have the same bytes.
+    pub fn on_payload(&mut self, hash: ContentHash) {
+        self.due.extend(self.awaited.iter().filter(|(_, hashes)| hashes.contains(&hash)).map(|(key, _)| *key));
+    }
+
+    /// The acks of these records may be due.
+    pub fn reconsider(&mut self, keys: impl IntoIterator<Item = RecordKey>) {
+        self.due.extend(keys);
+    }
+
+    /// Takes the records whose acks may have become due since the last call.
+    pub fn take_due(&mut self) -> BTreeSet<RecordKey> {
+        std::mem::take(&mut self.due)
     }
 
     /// Takes the acks owed for a record. The caller sends each one or puts it back with [`Self::owe`].

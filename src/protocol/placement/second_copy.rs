@@ -26,7 +26,6 @@ use crate::membership::Membership;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::layout::Offer;
-use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::time::Instant;
 use crate::model::version::VersionId;
 use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};
@@ -146,8 +145,7 @@ impl Placement {
     /// The live nodes whose word about a copy counts: trusted ones, and those of guests that may vote.
     pub(crate) fn second_nodes(&self, members: &Membership, hash: ContentHash, size: u64) -> Vec<SecondNode> {
         let me = members.me().id;
-        let is_able = |candidate: &Candidate| candidate.id == me || members.is_live(candidate.id) && candidate.offer.fits(size);
-        let keepers = self.copies.map(|copies| Ranking::new(hash, &self.candidates).keepers(copies, is_able));
+        let keepers = self.other_keepers(members, hash, |candidate| members.is_live(candidate.id) && candidate.offer.fits(size));
         let zone = |id| self.offer_of(id).and_then(|offer| offer.zone.as_ref());
         let describe = |id| SecondNode {
             id,
@@ -160,7 +158,8 @@ impl Placement {
         others.filter(|id| members.is_live(*id) && members.speaks_for_history(*id)).map(describe).collect()
     }
 
-    fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
+    /// The peers for whose copy of so many bytes a write waits. Without any, one copy is enough.
+    pub(crate) fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
         let others = members.others().map(|(member, _)| member.id).filter(|_| !self.keeps_one_copy());
         others.filter(|id| members.is_live(*id) && members.trusts(*id) && self.has_room_at(*id, size)).collect()
     }
@@ -170,13 +169,11 @@ impl Placement {
         if peers.iter().any(|id| cx.members.is_probed(*id)) {
             peers.retain(|id| cx.members.is_probed(*id));
         }
-        if let (Some(copies), Some(Missing { hash, .. })) = (self.copies, payload) {
-            let mut keepers =
-                Ranking::new(hash, &self.candidates).keepers(copies, |candidate| candidate.id == cx.me() || peers.contains(&candidate.id));
-            keepers.retain(|id| *id != cx.me());
-            if !keepers.is_empty() {
-                return keepers;
-            }
+        if let Some(Missing { hash, .. }) = payload
+            && let Some(keepers) = self.other_keepers(cx.members, hash, |candidate| peers.contains(&candidate.id))
+            && !keepers.is_empty()
+        {
+            return keepers;
         }
         peers.shuffle(cx.rng);
         peers.truncate(ASKED);

@@ -293,7 +293,7 @@ impl Origin {
             let Some(client) = self.clients.get_mut(&call) else { continue };
             (client.request.period, client.request.seen) = (cx.history.tail().period(), seen(cx, &client.request)?);
             let bytes = client.bytes().map(|payload| (payload.hash, payload.size));
-            let is_bare = cx.history.is_only_voter() && bytes.is_none_or(|(hash, size)| second_node::is_needless(cx, hash, size));
+            let is_bare = cx.history.is_only_voter() && bytes.is_none_or(|(_, size)| second_node::is_needless(cx, size));
             if client.request.weight() + 256 > MAX_REQUEST_BYTES {
                 self.fail(cx, queue, call, Rejection::HistoryTooLong.into());
             } else if let Some((hash, size)) = bytes.filter(|_| !is_bare) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Origin, Stage, TIMEOUT};
 use crate::calls::ClientCall;
 use crate::io::WriteError;
-use crate::model::ids::{ContentHash, NodeId};
+use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::model::version::Content;
 use crate::placement::transfer::SMALL;
@@ -60,10 +60,8 @@ pub(super) fn extension(content: &Content) -> Duration {
 }
 
 /// Whether an only voter can do without a second node: no live trusted one could take the bytes.
-pub(super) fn is_needless(cx: &Context<'_, impl Store>, hash: ContentHash, size: u64) -> bool {
-    cx.members.live_count() == 0
-        || cx.placement.keeps_one_copy()
-        || !cx.placement.second_nodes(cx.members, hash, size).iter().any(|node| node.has_room && !node.is_untrusted)
+pub(super) fn is_needless(cx: &Context<'_, impl Store>, size: u64) -> bool {
+    cx.placement.eligible_peers(cx.members, size).is_empty()
 }
 
 impl Origin {
