@@ -199,10 +199,10 @@ export const conflicts = {
   lead: 'When two nodes write the same file independently, all nodes serve the same version (the winner). The other versions (siblings) are kept until the file is written again.',
   none: 'No conflicts.', noneHint: 'No file has concurrent versions.',
   winner: 'winner', sibling: 'sibling', tombstone: 'deleted', settings: 'bucket settings',
-  origin: 'Written by', when: 'Modified', stamp: 'Timestamp', clock: 'Vector clock', hash: 'BLAKE3',
+  writer: 'Written by', when: 'Modified', stamp: 'Timestamp', clock: 'Vector clock', hash: 'BLAKE3',
   choose: 'Make this the winner', keep: 'Keep the winner', download: 'Download',
   chosen: 'Conflict resolved: this version replaces the other versions on every node.',
-  label: (what, origin) => `${what}: the version written by node ${brief(origin)}`,
+  label: (what, writer) => `${what}: the version written by node ${brief(writer)}`,
   reason: 'Why the winner was chosen',
 };
 

@@ -166,7 +166,7 @@ fn show(screen: &Screen, message: &Verbatim<MessageResponse>, json: bool) -> Res
     let MessageResponse { taken, media_type, body, encoding, sent, .. } = &message.read;
     let number = taken.number.map(|number| format!("#{number} ")).unwrap_or_default();
     let encoding = encoding.as_ref().map(|encoding| format!("({media_type} in {encoding}) ")).unwrap_or_default();
-    screen.line(&printable(&format!("{sent}  {}  {number}{encoding}{body}", taken.origin)))
+    screen.line(&printable(&format!("{sent}  {}  {number}{encoding}{body}", taken.sender)))
 }
 
 pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {

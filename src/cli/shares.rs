@@ -124,14 +124,14 @@ mod tests {
 
     #[test]
     fn a_loopback_link_moves_to_the_advertised_address_if_that_is_better() {
-        for (origin, advertised, expected) in [
+        for (base_url, advertised, expected) in [
             ("http://127.0.0.1:7701", "http://10.0.0.2:7701", "http://10.0.0.2:7701"),
             ("http://[::1]:7701", "https://cdn.example", "https://cdn.example"),
             ("http://localhost:7701", "http://10.0.0.2:7701", "http://10.0.0.2:7701"),
             ("http://localhost:7701", "http://0.0.0.0:7701", "http://localhost:7701"),
             ("https://cdn.example", "http://10.0.0.2:7701", "https://cdn.example"),
         ] {
-            assert_eq!(for_others(format!("{origin}/app/a?share=x"), advertised), format!("{expected}/app/a?share=x"));
+            assert_eq!(for_others(format!("{base_url}/app/a?share=x"), advertised), format!("{expected}/app/a?share=x"));
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::auth::may::{AnyKey, May, MayAdmin, MayCreate, MayDelete, MayRead, Par
 use crate::blobs::download::StaleQuery;
 use crate::blobs::list::page_limit;
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 
 /// Which names to list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -292,7 +292,7 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
     let may_see_usage = rights.into_iter().any(|right| service.allows(&principal, right, Resource::Bucket(&bucket.name)));
     Ok(BucketResponse {
         usage: may_see_usage.then(|| service.buckets.usage(&bucket)).transpose()?,
-        url: origin_of(request, &service.settings) + &path_of(&bucket.name, ""),
+        url: base_url_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
         consistency: if service.barriers.is_strong(Resource::Bucket(&bucket.name))? { Consistency::Strong } else { Consistency::Eventual },
         public: bucket.config.is_public(""),

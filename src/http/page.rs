@@ -20,7 +20,7 @@ use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{Anybody, MayRead};
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 
 /// How many blobs the page shows.
 const NEWEST: usize = 20;
@@ -61,7 +61,7 @@ pub(crate) async fn page(
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (settings, origin) = (&service.settings, origin_of(&request, &service.settings));
+    let (settings, origin) = (&service.settings, base_url_of(&request, &service.settings));
     let content = if may_read.is_some() { content(&service, &origin).await? } else { LOCKED.to_owned() };
     // The modules look for this element.
     let (lock, foot) = if settings.is_locked { ("<div hidden data-locked></div>", LOCKED_FOOT) } else { ("", FOOT) };

@@ -19,7 +19,7 @@ use crate::NO_STORE;
 use crate::auth::may::AnyKey;
 use crate::auth::{audit, freshness};
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 
 /// For how long a link is valid by default, in seconds.
 pub(crate) const WEEK: u64 = 7 * 24 * 3600;
@@ -66,7 +66,7 @@ pub(crate) async fn share(
         details.change = Some(format!("link {} until {}", token.id(), rfc3339(token.claims.until)));
     });
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(ShareResponse {
-        url: format!("{}{path}?{PARAMETER}={token}", origin_of(&request, &service.settings)),
+        url: format!("{}{path}?{PARAMETER}={token}", base_url_of(&request, &service.settings)),
         node: service.settings.https_url.as_ref().unwrap_or(&service.settings.address).clone(),
         until: rfc3339(token.claims.until),
         private: !service.allows(&Principal::Anonymous, Right::Read, resource),

@@ -112,10 +112,10 @@ mod tests {
     fn resolved(versions: &[Option<&BucketSettings>]) -> Option<BucketSettings> {
         let mut record = Record::default();
         for (number, settings) in (1..).zip(versions) {
-            let origin = NodeId::from_public_key(&[number; 32]);
+            let writer = NodeId::from_public_key(&[number; 32]);
             let stamp = Stamp::at(WallTime(number.into()));
             let content = settings.map_or(Content::Tombstone, |settings| Content::Bucket(settings.clone().into()));
-            record.insert(Version::new(stamp, origin, content, VectorClock::from_iter([(origin, stamp)])));
+            record.insert(Version::new(stamp, writer, content, VectorClock::from_iter([(writer, stamp)])));
         }
         BucketSettings::of(&record)
     }

@@ -24,12 +24,12 @@ pub fn payload(n: u8) -> Content {
     })
 }
 
-/// A write by `origin` that has seen `record`.
-pub fn write(record: &Record, origin: NodeId, at_least: u64, content: Content) -> Version {
+/// A write by `writer` that has seen `record`.
+pub fn write(record: &Record, writer: NodeId, at_least: u64, content: Content) -> Version {
     let mut clock = record.join();
     let stamp = Stamp(at_least.max(clock.greatest().0 + 1));
-    clock.include(origin, stamp);
-    Version::new(stamp, origin, content, clock)
+    clock.include(writer, stamp);
+    Version::new(stamp, writer, content, clock)
 }
 
 /// The horizon of a clock that was never set.

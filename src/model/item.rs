@@ -117,8 +117,8 @@ impl ItemHasher {
 /// two records hash the same bytes.
 pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
     // The patterns name every field, so that a new one cannot be forgotten.
-    let Version { stamp, origin, content, clock, shares_second, archive, seal, coordinator, signature, more } = version;
-    hasher.update(&stamp.0.to_le_bytes()).update(origin.0.as_bytes());
+    let Version { stamp, writer, content, clock, shares_second, archive, seal, coordinator, signature, more } = version;
+    hasher.update(&stamp.0.to_le_bytes()).update(writer.0.as_bytes());
     hasher.update(&(clock.iter().len() as u64).to_le_bytes());
     for (node, stamp) in clock.iter() {
         hasher.update(node.0.as_bytes()).update(&stamp.0.to_le_bytes());

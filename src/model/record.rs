@@ -99,7 +99,7 @@ impl Record {
 
     /// The live version of that name or, if it was overwritten, a live version whose writer had seen it.
     pub fn version_or_successor(&self, id: VersionId) -> Option<&Version> {
-        self.version(id).or_else(|| self.versions.iter().find(|version| version.clock.entry(id.origin) >= id.stamp))
+        self.version(id).or_else(|| self.versions.iter().find(|version| version.clock.entry(id.writer) >= id.stamp))
     }
 
     /// The clock of everything in this record, which is what a write at this node has seen.
@@ -155,7 +155,7 @@ impl Record {
 
 /// The order of versions: the winner is the greatest.
 fn rank(version: &Version) -> (Option<u16>, VersionId, &Content, &VectorClock) {
-    let timeline = version.origin.timeline().filter(|_| !is_planted(Bug::HistoryOutranked));
+    let timeline = version.writer.timeline().filter(|_| !is_planted(Bug::HistoryOutranked));
     (timeline.map(|timeline| if is_planted(Bug::TimelineUnranked) { 0 } else { timeline }), version.id(), &version.content, &version.clock)
 }
 
@@ -297,7 +297,7 @@ mod tests {
         b.insert(write(&Record::default(), node(2), 9, payload(2)));
         a.merge(&b);
         assert_eq!(a.versions().len(), 2);
-        assert_eq!(a.winner().map(|winner| winner.origin), Some(node(2)));
+        assert_eq!(a.winner().map(|winner| winner.writer), Some(node(2)));
         let later = write(&a, node(3), 1, Content::Tombstone);
         assert!(a.insert(later.clone()));
         assert_eq!(a.versions(), [later], "a later write covers the winner and the sibling");
@@ -314,8 +314,8 @@ mod tests {
     #[test]
     fn more_versions_than_may_live_are_not_even_compared() {
         let versions = |count: usize| -> Vec<Version> {
-            let origin = |n: usize| NodeId(uuid::Uuid::from_u128(n as u128));
-            (0..count).map(|n| write(&Record::default(), origin(n), 5, Content::Tombstone)).collect()
+            let writer = |n: usize| NodeId(uuid::Uuid::from_u128(n as u128));
+            (0..count).map(|n| write(&Record::default(), writer(n), 5, Content::Tombstone)).collect()
         };
         let read = |count| serde_json::from_value::<Record>(serde_json::to_value(versions(count)).expect("serialises"));
         assert_eq!(read(MAX_VERSIONS).expect("reads").versions().len(), MAX_VERSIONS);
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(
             with(|version| {
                 version.stamp = Stamp::END;
-                version.clock.include(version.origin, Stamp::END);
+                version.clock.include(version.writer, Stamp::END);
             }),
             Err(Malformed::StampBeyondHorizon)
         );

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A point on the monotonic clock of one process: microseconds since an origin of the shell's choice.
+/// A point on the monotonic clock of one process: microseconds since a start of the shell's choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Instant(pub u64);
 

@@ -31,18 +31,18 @@ pub const MAX_MORE: usize = 16 << 10;
 /// overflow.
 pub const MAX_SIZE: u64 = 1 << 50;
 
-/// The name of one version of a blob: `<stamp in hex>.<origin>`.
+/// The name of one version of a blob: `<stamp in hex>.<writer>`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VersionId {
-    /// When it was written, on the hybrid clock of its origin.
+    /// When it was written, on the hybrid clock of its writer.
     pub stamp: Stamp,
     /// The node that wrote it.
-    pub origin: NodeId,
+    pub writer: NodeId,
 }
 
 impl fmt::Display for VersionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.stamp, self.origin)
+        write!(f, "{}.{}", self.stamp, self.writer)
     }
 }
 
@@ -51,8 +51,8 @@ impl FromStr for VersionId {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         let bad = || NameError::new(text, "a version id of the form <16 hexadecimal digits>.<node id>");
-        let (stamp, origin) = text.split_once('.').ok_or_else(bad)?;
-        Ok(Self { stamp: stamp.parse().map_err(|_| bad())?, origin: origin.parse().map_err(|_| bad())? })
+        let (stamp, writer) = text.split_once('.').ok_or_else(bad)?;
+        Ok(Self { stamp: stamp.parse().map_err(|_| bad())?, writer: writer.parse().map_err(|_| bad())? })
     }
 }
 
@@ -62,10 +62,10 @@ text_serde!(VersionId);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
-    /// When it was written, on the hybrid clock of its origin.
+    /// When it was written, on the hybrid clock of its writer.
     pub stamp: Stamp,
     /// The node that wrote it, or the history if it was an ordered write.
-    pub origin: NodeId,
+    pub writer: NodeId,
     /// What was written.
     pub content: Content,
     /// All writes of this blob that its writer had seen, this one included.
@@ -94,7 +94,7 @@ pub struct Version {
 /// Why a node rejects a version from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// Its stamp must be its origin's entry in its clock.
+    /// Its stamp must be its writer's entry in its clock.
     #[error("a blob version's timestamp differs from the writing node's entry in the version's vector clock")]
     StampNotInClock,
     /// What it covers must be older than it is.
@@ -125,9 +125,9 @@ pub enum Malformed {
 
 impl Version {
     /// An unsigned version that has only the fields which every version has.
-    pub fn new(stamp: Stamp, origin: NodeId, content: Content, clock: VectorClock) -> Self {
+    pub fn new(stamp: Stamp, writer: NodeId, content: Content, clock: VectorClock) -> Self {
         let more = BTreeMap::new();
-        Self { stamp, origin, content, clock, shares_second: false, archive: None, seal: None, coordinator: None, signature: None, more }
+        Self { stamp, writer, content, clock, shares_second: false, archive: None, seal: None, coordinator: None, signature: None, more }
     }
 
     /// Its object, if it has one.
@@ -137,7 +137,7 @@ impl Version {
 
     /// Its name.
     pub fn id(&self) -> VersionId {
-        VersionId { stamp: self.stamp, origin: self.origin }
+        VersionId { stamp: self.stamp, writer: self.writer }
     }
 
     /// Marks this version if one of those that it covers was written in the same second.
@@ -157,7 +157,7 @@ impl Version {
     /// keeps the same one.
     pub fn dominates(&self, other: &Self) -> bool {
         // This check rules out most pairs of concurrent versions without comparing both clocks.
-        if self.clock.entry(other.origin) < other.stamp {
+        if self.clock.entry(other.writer) < other.stamp {
             return false;
         }
         match self.clock.causal_cmp(&other.clock) {
@@ -169,10 +169,10 @@ impl Version {
 
     /// Checks the rules for every version, whichever node sent it.
     pub fn validate(&self, horizon: Horizon) -> Result<(), Malformed> {
-        if self.clock.entry(self.origin) != self.stamp {
+        if self.clock.entry(self.writer) != self.stamp {
             return Err(Malformed::StampNotInClock);
         }
-        if self.clock.iter().any(|(node, stamp)| node != self.origin && stamp >= self.stamp) {
+        if self.clock.iter().any(|(node, stamp)| node != self.writer && stamp >= self.stamp) {
             return Err(Malformed::StampNotGreatest);
         }
         if !horizon.reaches(self.stamp) {
@@ -195,10 +195,10 @@ mod tests {
 
     #[test]
     fn a_version_knows_whether_its_date_tells_it_from_what_it_covers() {
-        let origin = NodeId::from_public_key(&[1; 32]);
+        let writer = NodeId::from_public_key(&[1; 32]);
         let at = |millis: u64| {
             let stamp = Stamp(millis << 16);
-            Version::new(stamp, origin, Content::Tombstone, VectorClock::from_iter([(origin, stamp)]))
+            Version::new(stamp, writer, Content::Tombstone, VectorClock::from_iter([(writer, stamp)]))
         };
         let mut second = at(1999);
         assert!(!second.shares_second);
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn the_name_of_a_version_reads_back_as_it_was_written() {
-        let version = VersionId { stamp: Stamp(77), origin: NodeId::from_public_key(&[1; 32]) };
+        let version = VersionId { stamp: Stamp(77), writer: NodeId::from_public_key(&[1; 32]) };
         assert_eq!(version.to_string().parse(), Ok(version));
         assert!("77.x".parse::<VersionId>().is_err());
     }

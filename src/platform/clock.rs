@@ -5,10 +5,10 @@ use std::time::SystemTime;
 use gossip_cdn_model::{Instant, Now, WallTime};
 use rand::TryRng;
 
-/// The two clocks of this process. Copies share their origin.
+/// The two clocks of this process. Copies share their start.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
-    origin: std::time::Instant,
+    start: std::time::Instant,
 }
 
 impl Clock {
@@ -16,7 +16,7 @@ impl Clock {
     #[expect(clippy::new_without_default, reason = "a clock that starts by default would hide that time is read here")]
     #[expect(clippy::disallowed_methods, reason = "this is the place that reads OS time")]
     pub fn new() -> Self {
-        Self { origin: std::time::Instant::now() }
+        Self { start: std::time::Instant::now() }
     }
 
     /// The current time.
@@ -28,7 +28,7 @@ impl Clock {
     }
 
     fn instant(&self) -> Instant {
-        Instant(u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX))
+        Instant(u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
     /// How long until `instant`; zero if it has passed.

@@ -4,8 +4,8 @@
 //!
 //! - **Ordered** messages are delivered in the same order on every node (atomic broadcast). A quorum of voters (Paxos
 //!   acceptors) decides each slot (position) of the log.
-//! - **Causal** messages are delivered in causal order, which may differ between nodes. A message's origin is the node
-//!   that accepted it from a client. The message is delivered after everything that its origin had already delivered or
+//! - **Causal** messages are delivered in causal order, which may differ between nodes. A message's sender is the node
+//!   that accepted it from a client. The message is delivered after everything that its sender had already delivered or
 //!   sent.
 //!
 //! | state machine | responsibility |

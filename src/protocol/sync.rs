@@ -109,7 +109,7 @@ impl RecordSync {
     pub(crate) fn push_fresh(&mut self, cx: &mut Context<'_, impl Store>, key: RecordKey, except: &[NodeId]) {
         let record = cx.records.record(key).unwrap_or_default();
         let mut except = except.to_vec();
-        except.extend(record.versions().iter().map(|version| version.origin));
+        except.extend(record.versions().iter().map(|version| version.writer));
         for peer in cx.members.pick_some(FAN_OUT, &except, cx.rng) {
             self.rumors.push(peer, key, None);
         }

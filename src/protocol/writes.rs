@@ -1,19 +1,19 @@
 //! Strong consistency: linearizable writes and reads on top of the Paxos log (proposal 0036).
 //!
 //! ```text
-//!  origin            second node          coordinator            every node
+//!  requester         second node          coordinator            every node
 //!  pin the bytes ──> fetch and pin ──┐
 //!  submit the request <──────────────┘──> judge, propose ──────> merge the version, end the pins
 //!  answer the client <───────────────────────────────────────────┘
 //! ```
 //!
-//! The **origin** is the node that has the client. Only metadata goes through the log: the coordinator (the Paxos
+//! The **requester** is the node that has the client. Only metadata goes through the log: the coordinator (the Paxos
 //! leader) judges each request by its own records, and logs the finished version. Other nodes only merge it.
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | [`consistency`] | which blobs are in strong buckets |
-//! | `origin` | takes a client's write through its stages |
+//! | `requester` | takes a client's write through its stages |
 //! | `pins` | keeps the bytes on two disks until the write is decided |
 //! | `queue` | holds the requests, and forwards them to the coordinator |
 //! | `judge` | turns requests into the outcomes of one slot |
@@ -26,9 +26,9 @@
 mod barrier;
 pub mod consistency;
 mod judge;
-mod origin;
 mod pins;
 mod queue;
+mod requester;
 mod round_trips;
 
 use std::collections::BTreeSet;
@@ -37,9 +37,9 @@ use std::time::Duration;
 use rand::rngs::ChaCha8Rng;
 
 use self::barrier::Barriers;
-use self::origin::Origin;
 use self::pins::Pins;
 use self::queue::Queue;
+use self::requester::Requester;
 use crate::calls::{ClientCall, PeerCall, PersistId, Target, TransferId};
 use crate::history::outcome::{Outcomes, Pin, PinChange, RequestId};
 use crate::history::replica::Replica;
@@ -62,7 +62,7 @@ use crate::wire::{Answer, PinRequest, Request, Submission, Submitted};
 /// The state machines of ordered writes and read barriers.
 #[derive(Debug)]
 pub(crate) struct Writes {
-    origin: Origin,
+    requester: Requester,
     pins: Pins,
     queue: Queue,
     barriers: Barriers,
@@ -130,9 +130,9 @@ impl<S: Store> Context<'_, S> {
         self.history.founding().filter(|_| !self.history.is_joining()).map(|founding| founding.id)
     }
 
-    /// The origin of the versions that this node's history decides.
-    fn history_origin(&self) -> Option<NodeId> {
-        Some(self.history.founding()?.origin(self.credentials.map(|credentials| credentials.node.network)))
+    /// The writer of the versions that this node's history decides.
+    fn history_writer_id(&self) -> Option<NodeId> {
+        Some(self.history.founding()?.writer_id(self.credentials.map(|credentials| credentials.node.network)))
     }
 
     /// How many voters are not known to be dead.
@@ -169,23 +169,23 @@ pub(crate) fn may_write(member: &Member, blob: BlobId) -> bool {
 impl Writes {
     /// Begins with the pins that the disk has.
     pub(crate) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
-        let (origin, queue, barriers) = Default::default();
-        Self { origin, pins: Pins::new(pins, me, now), queue, barriers, full_voters: BTreeSet::new() }
+        let (requester, queue, barriers) = Default::default();
+        Self { requester, pins: Pins::new(pins, me, now), queue, barriers, full_voters: BTreeSet::new() }
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        [self.origin.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline()].into_iter().flatten().min()
+        [self.requester.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline()].into_iter().flatten().min()
     }
 
     /// Whether a client waits that needs a history.
     pub(crate) fn has_clients(&self) -> bool {
-        self.origin.has_clients() || self.barriers.has_readers()
+        self.requester.has_clients() || self.barriers.has_readers()
     }
 
     /// Does what has become due, except judging and forwarding requests.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         self.pins.advance(cx, &mut self.queue)?;
-        self.origin.advance(cx, &mut self.pins, &mut self.queue)?;
+        self.requester.advance(cx, &mut self.pins, &mut self.queue)?;
         self.barriers.advance(cx, &mut self.queue);
         self.queue.expire(cx);
         Ok(())
@@ -203,7 +203,7 @@ impl Writes {
         };
         let mut slot = judge::next_slot(cx, &mut self.queue, unmerged, is_majority_full)?;
         if let Some(slot) = slot.as_mut().filter(|_| is_planted(Bug::RefusalUnlogged)) {
-            let list = slot.list.extract_if(.., |outcome| outcome.origin == cx.me() && outcome.verdict.version().is_none()).collect();
+            let list = slot.list.extract_if(.., |outcome| outcome.requester == cx.me() && outcome.verdict.version().is_none()).collect();
             self.on_decided(0, &Outcomes { period: 0, list }, uuid::Uuid::nil());
         }
         Ok(slot)
@@ -213,7 +213,7 @@ impl Writes {
     pub(crate) fn on_decided(&mut self, slot: u64, outcomes: &Outcomes, history: uuid::Uuid) {
         self.queue.on_decided(outcomes);
         self.pins.on_decided(outcomes, history);
-        self.origin.on_decided(slot, outcomes);
+        self.requester.on_decided(slot, outcomes);
     }
 
     /// A call has ended; `answer` is `None` if it failed.
@@ -221,7 +221,7 @@ impl Writes {
         match purpose {
             WritePurpose::Pin(clients, asked) => {
                 let states = if let Some(Answer::Pin(answer)) = answer { answer.states } else { vec![] };
-                self.origin.on_pinned(cx, &mut self.queue, (peer, asked), &clients, &states);
+                self.requester.on_pinned(cx, &mut self.queue, (peer, asked), &clients, &states);
             }
             WritePurpose::Submit => {
                 self.queue.on_submitted(
@@ -240,14 +240,14 @@ impl Writes {
     /// This node belongs to another history now. The results of earlier calls will not be reported.
     pub(crate) fn on_joined(&mut self, now: Instant) {
         self.queue = Queue::default();
-        self.origin.on_joined(now);
+        self.requester.on_joined(now);
         self.barriers.begin_again();
     }
 
     /// Answers everybody who waits. A client whose write cannot have taken effect gets that error.
     pub(crate) fn stop(&mut self, error: &WriteError, out: &mut Outbox) {
         self.queue = Queue::default();
-        self.origin.stop(error, out);
+        self.requester.stop(error, out);
         self.barriers.stop(out);
         self.pins.stop(out);
     }
@@ -263,7 +263,7 @@ impl Writes {
         ids: (BlobId, Option<BlobId>),
         write: Write,
     ) -> Result<Result<(), WriteError>, StoreError> {
-        self.origin.on_write(cx, call, ids, write)
+        self.requester.on_write(cx, call, ids, write)
     }
 
     pub(crate) fn on_read(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, barrier: Barrier) {
@@ -271,7 +271,7 @@ impl Writes {
     }
 
     pub(crate) fn has_writers(&self) -> bool {
-        self.origin.has_clients()
+        self.requester.has_clients()
     }
 
     pub(crate) fn is_listing(&self, now: Instant) -> bool {
@@ -279,15 +279,15 @@ impl Writes {
     }
 
     pub(crate) fn request_of(&self, call: ClientCall) -> Option<RequestId> {
-        self.origin.request_of(call)
+        self.requester.request_of(call)
     }
 
     pub(crate) fn conclude(&mut self, now: Instant) {
-        self.origin.conclude(now);
+        self.requester.conclude(now);
     }
 
     pub(crate) fn take_unpinned(&mut self) -> impl Iterator<Item = ClientCall> {
-        self.origin.take_unpinned()
+        self.requester.take_unpinned()
     }
 }
 

@@ -103,7 +103,7 @@ pub struct LiveVersion {
     pub created: String,
     /// The id of the node that wrote the version. Conditional writes and writes to strong buckets have a special id that
     /// starts with `fffffff`.
-    pub origin: String,
+    pub writer: String,
     /// Whether the version is a deletion marker. If so, the content fields are null.
     pub deleted: bool,
     /// The size in bytes.
@@ -153,11 +153,11 @@ pub struct Holder {
 }
 
 impl BlobResponse {
-    /// Describes one version of a blob. `origin` is the base of its link, and `now` the latest date that it shows.
-    pub fn new(origin: &str, blob: BlobId, version: VersionId, payload: Option<&Payload>, now: WallTime) -> Self {
+    /// Describes one version of a blob. `base_url` is the base of its link, and `now` the latest date that it shows.
+    pub fn new(base_url: &str, blob: BlobId, version: VersionId, payload: Option<&Payload>, now: WallTime) -> Self {
         Self {
             id: blob.to_string(),
-            url: link_of(origin, blob, payload),
+            url: link_of(base_url, blob, payload),
             version: version.to_string(),
             etag: payload.map(etag_of),
             size: payload.map(|payload| payload.size),
@@ -178,20 +178,20 @@ impl BlobResponse {
 
     /// Describes a version with any content. The settings of a bucket and a delete marker have no size, but are not
     /// deleted.
-    pub fn of_version(origin: &str, blob: BlobId, version: &Version, now: WallTime) -> Self {
+    pub fn of_version(base_url: &str, blob: BlobId, version: &Version, now: WallTime) -> Self {
         let (bucket, key) = version.content.place().map(|(bucket, key)| (bucket.to_owned(), key.to_owned())).unzip();
         Self {
             bucket,
             key,
             deleted: version.content.is_tombstone(),
-            ..Self::new(origin, blob, version.id(), version.content.payload(), now)
+            ..Self::new(base_url, blob, version.id(), version.content.payload(), now)
         }
     }
 
     /// Describes the winner of a blob. Every stored record has one.
-    pub fn of_record(origin: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<Self> {
+    pub fn of_record(base_url: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<Self> {
         let winner = record.winner()?;
-        Some(Self::of_version(origin, blob, winner, now).conflict(record.versions().len() > 1))
+        Some(Self::of_version(base_url, blob, winner, now).conflict(record.versions().len() > 1))
     }
 
     /// Sets whether it has concurrent versions.
@@ -211,8 +211,8 @@ impl LiveVersion {
         let BlobResponse { version, created, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256, .. } =
             BlobResponse::of_version("", blob, live, now);
         let clock = live.clock.iter().map(|(node, stamp)| (node.to_string(), stamp.to_string())).collect();
-        let (stamp, origin) = (live.stamp.to_string(), live.origin.to_string());
-        Self { version, clock, stamp, created, origin, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256 }
+        let (stamp, writer) = (live.stamp.to_string(), live.writer.to_string());
+        Self { version, clock, stamp, created, writer, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256 }
     }
 }
 

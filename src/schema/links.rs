@@ -13,18 +13,18 @@ use crate::keys::{self, SEGMENT};
 const BESIDE: [&str; 3] = ["holders", "qr", "versions"];
 
 /// The link of a blob, with the name of its file if it has one.
-pub fn link(origin: &str, blob: BlobId, file_name: Option<&str>) -> String {
+pub fn link(base_url: &str, blob: BlobId, file_name: Option<&str>) -> String {
     match file_name.filter(|name| !BESIDE.contains(name)) {
-        Some(name) => format!("{origin}/blobs/{blob}/{}", utf8_percent_encode(name, SEGMENT)),
-        None => format!("{origin}/blobs/{blob}"),
+        Some(name) => format!("{base_url}/blobs/{blob}/{}", utf8_percent_encode(name, SEGMENT)),
+        None => format!("{base_url}/blobs/{blob}"),
     }
 }
 
 /// The link of a version: by its key if it has one, which must be of this node's owner.
-pub fn link_of(origin: &str, blob: BlobId, payload: Option<&Payload>) -> String {
+pub fn link_of(base_url: &str, blob: BlobId, payload: Option<&Payload>) -> String {
     match payload.and_then(|payload| payload.object()).filter(|object| !keys::is_folder(&object.key)) {
-        Some(object) => format!("{origin}{}", keys::path_of(&object.bucket, &object.key)),
-        None => link(origin, blob, payload.and_then(|payload| payload.file_name())),
+        Some(object) => format!("{base_url}{}", keys::path_of(&object.bucket, &object.key)),
+        None => link(base_url, blob, payload.and_then(|payload| payload.file_name())),
     }
 }
 

@@ -9,8 +9,8 @@ pub struct AcceptedMessage {
     /// The message id.
     pub id: String,
     /// The id of the node that accepted the message from the client.
-    pub origin: String,
-    /// The message's sequence number, counted per origin node and channel.
+    pub sender: String,
+    /// The message's sequence number, counted per sender and channel.
     pub sequence: u64,
     /// `causal` or `ordered`.
     pub channel: String,
@@ -36,7 +36,7 @@ pub struct MessageResponse {
     /// `base64` if the body is binary; otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
-    /// When the origin node accepted the message, according to that node's clock.
+    /// When the sender accepted the message, according to that node's clock.
     pub sent: String,
     /// When this node delivered the message, according to this node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]

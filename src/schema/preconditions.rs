@@ -294,9 +294,9 @@ mod tests {
     /// A record with that many concurrent versions.
     fn record(versions: u8) -> Record {
         let version = |number: u8| {
-            let origin = NodeId::from_public_key(&[number; 32]);
+            let writer = NodeId::from_public_key(&[number; 32]);
             let stamp = Stamp::at(WRITTEN);
-            Version::new(stamp, origin, Content::Tombstone, VectorClock::from_iter([(origin, stamp)]))
+            Version::new(stamp, writer, Content::Tombstone, VectorClock::from_iter([(writer, stamp)]))
         };
         Record::from(Vec::from_iter((1..=versions).map(version)))
     }

@@ -39,7 +39,7 @@ pub struct BackupRequest {
 }
 
 /// Where the bytes of a payload come from.
-enum Origin {
+enum Source {
     Local(PayloadReader),
     Peers(RemotePayload),
 }
@@ -113,7 +113,7 @@ impl Service {
     async fn send_payload(&self, &Needed { hash, size, .. }: &Needed, frames: &mpsc::Sender<Frame>) -> Result<bool, Error> {
         let store = self.store.clone();
         if let Ok(Some(reader)) = spawn_blocking(move || store.payload(hash)).await.map_err(Error::internal)?
-            && send_from(hash, reader.size(), Origin::Local(reader), frames).await?
+            && send_from(hash, reader.size(), Source::Local(reader), frames).await?
         {
             return Ok(true);
         }
@@ -123,7 +123,7 @@ impl Service {
         holders.extend(others);
         holders.retain(|holder| holder.id != me && holder.state.is_live());
         let (peers, head) = (self.peers.clone(), peers::head(&self.store, &self.settings.cluster));
-        send_from(hash, size, Origin::Peers(RemotePayload { peers, head, holders, preferred: Default::default(), hash, size }), frames)
+        send_from(hash, size, Source::Peers(RemotePayload { peers, head, holders, preferred: Default::default(), hash, size }), frames)
             .await
     }
 }
@@ -154,11 +154,11 @@ fn send_small(snapshot: &Snapshot, payloads: Vec<Needed>, frames: &mpsc::Sender<
 }
 
 /// Sends a payload as a piece. Returns false if it cannot be read to its end.
-async fn send_from(hash: ContentHash, size: u64, origin: Origin, frames: &mpsc::Sender<Frame>) -> Result<bool, Error> {
+async fn send_from(hash: ContentHash, size: u64, source: Source, frames: &mpsc::Sender<Frame>) -> Result<bool, Error> {
     let (mut offset, mut last) = (0, Frame::Piece(hash));
     while offset < size {
         let length = usize::try_from(size - offset).map_or(MAX_DATA, |left| left.min(MAX_DATA));
-        match origin.read(offset, length).await {
+        match source.read(offset, length).await {
             Ok(bytes) => frames.send(Frame::Data(bytes)).await.map_err(client_gone)?,
             Err(error) => {
                 tracing::debug!(%hash, %error, "cannot read a payload for a backup");
@@ -172,7 +172,7 @@ async fn send_from(hash: ContentHash, size: u64, origin: Origin, frames: &mpsc::
     Ok(offset == size)
 }
 
-impl Origin {
+impl Source {
     async fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         let reader = match self {
             Self::Peers(remote) => return remote.read(offset..offset + length as u64).await,

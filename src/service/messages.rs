@@ -135,7 +135,7 @@ fn channel_name(channel: Channel) -> &'static str {
 fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> AcceptedMessage {
     AcceptedMessage {
         id: id.to_string(),
-        origin: id.origin.to_string(),
+        sender: id.sender.to_string(),
         sequence: id.sequence,
         channel: channel_name(id.channel).to_owned(),
         status: if delivered { "delivered" } else { "pending" }.to_owned(),

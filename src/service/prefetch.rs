@@ -64,7 +64,7 @@ impl Service {
 
     async fn prefetch(&self, blob: BlobId, range_of: impl FnOnce(u64) -> Option<Range<u64>>) -> Result<Option<Prefetch>, Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
-        let Some((origin, payload)) = record.winner().and_then(|winner| Some((winner.origin, winner.content.payload()?))) else {
+        let Some((writer, payload)) = record.winner().and_then(|winner| Some((winner.writer, winner.content.payload()?))) else {
             return Ok(None);
         };
         let &Payload { hash, size, .. } = payload;
@@ -79,7 +79,7 @@ impl Service {
         if range.end - range.start > ALWAYS_FETCHED {
             return Ok(None);
         }
-        let Some(holders) = self.driver.likely_holders(hash, size, origin).await? else { return Ok(None) };
+        let Some(holders) = self.driver.likely_holders(hash, size, writer).await? else { return Ok(None) };
         let reader = RemoteReader::open_ahead(self.remote(payload, holders), range.clone()).boxed_local();
         Ok(Some(Prefetch { hash, range: Some((range, reader)) }))
     }

@@ -179,7 +179,7 @@ impl Service {
         let Found { blob, version, ref payload, .. } = *found;
         let here = found.view.take().map_or_else(|| self.store.payload(payload.hash), |view| view.payload(payload.hash))?;
         if here.is_none()
-            && let Some(keepers) = self.driver.likely_holders(payload.hash, payload.size, version.origin).await?
+            && let Some(keepers) = self.driver.likely_holders(payload.hash, payload.size, version.writer).await?
         {
             if self.is_to_be_cached(payload, range)
                 && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, self.blobs.open(blob, payload, None, range.start)).await

@@ -247,8 +247,8 @@ mod tests {
     }
 
     /// Writes a version of a key over `before`, and merges it into the stored record.
-    async fn put(fixture: &Fixture, owner: OwnerId, key: &str, before: &Record, origin: u8, content: Content) -> Record {
-        let (blob, written) = (BlobId::of_key(owner, "app", key), write(before, origin, 5 + u64::from(origin), content));
+    async fn put(fixture: &Fixture, owner: OwnerId, key: &str, before: &Record, writer: u8, content: Content) -> Record {
+        let (blob, written) = (BlobId::of_key(owner, "app", key), write(before, writer, 5 + u64::from(writer), content));
         let mut record = fixture.store.blob(blob).unwrap().unwrap_or_default();
         record.merge(&written);
         fixture.persist(&[(blob, &record)]).await;

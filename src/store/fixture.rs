@@ -194,13 +194,13 @@ pub(super) fn content(bytes: &[u8], name: Option<&str>) -> Content {
     })
 }
 
-/// A write by node `origin` at `stamp` that has seen `record`.
-pub(super) fn write(record: &Record, origin: u8, stamp: u64, content: Content) -> Record {
+/// A write by node `writer` at `stamp` that has seen `record`.
+pub(super) fn write(record: &Record, writer: u8, stamp: u64, content: Content) -> Record {
     let mut clock = record.join();
     let stamp = Stamp(stamp.max(clock.greatest().0 + 1));
-    clock.include(node(origin), stamp);
+    clock.include(node(writer), stamp);
     let mut record = record.clone();
-    record.insert(Version::new(stamp, node(origin), content, clock));
+    record.insert(Version::new(stamp, node(writer), content, clock));
     record
 }
 

@@ -163,13 +163,13 @@ impl History {
         let (first, last) = rows::all_of(self.id);
         for row in self.view.range(tables::LAST, &first..=&last)? {
             let (line, sequence) = row?;
-            let ((origin, channel), sequence) = (rows::line_of(line.value())?, sequence.value());
+            let ((sender, channel), sequence) = (rows::line_of(line.value())?, sequence.value());
             match channel {
                 Channel::Causal => {
-                    let delivered = self.delivered(MessageId { origin, channel, sequence })?;
+                    let delivered = self.delivered(MessageId { sender, channel, sequence })?;
                     remembered.causal.push(delivered.ok_or_else(|| damaged("a delivered causal message is missing"))?.1);
                 }
-                Channel::Ordered => _ = remembered.ordered.insert(origin, sequence),
+                Channel::Ordered => _ = remembered.ordered.insert(sender, sequence),
             }
         }
         Ok(remembered)

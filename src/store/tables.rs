@@ -133,7 +133,7 @@ tables! {
     19 INDEXES: &[u8; 41] => u64, "indexes_v2";
     /// The first index delivered from each slot.
     20 FIRSTS: &[u8; 24] => u64, "firsts_v2";
-    /// The sequence delivered last of each origin and channel.
+    /// The sequence delivered last of each sender and channel.
     21 LAST: &[u8; 33] => u64, "last_v2";
     /// The chained hash at each decided slot.
     22 CHAIN: &[u8; 24] => &[u8; 32], "chain_v1";

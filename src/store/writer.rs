@@ -191,8 +191,8 @@ mod tests {
         assert!(!gossip_cdn_protocol::Store::is_behind(&store));
     }
 
-    fn message(origin: u8, sequence: u64) -> Message {
-        let id = MessageId { origin: node(origin), channel: Channel::Causal, sequence };
+    fn message(sender: u8, sequence: u64) -> Message {
+        let id = MessageId { sender: node(sender), channel: Channel::Causal, sequence };
         Message { id, frontier: Frontier::default(), media_type: "text/plain".into(), body: Body::Text("a".into()), sent: WallTime(1) }
     }
 

@@ -77,7 +77,7 @@ function card(found, version, wins, done) {
   const mayChoose = may(version.deleted ? 'delete' : 'write', named?.bucket, named?.key);
   const hasBytes = !version.deleted && version.key !== '';
   const what = wins ? texts.keep : texts.choose;
-  const choose = h('button', { type: 'button', className: wins ? 'quiet' : '', 'aria-label': texts.label(what, version.origin) }, what);
+  const choose = h('button', { type: 'button', className: wins ? 'quiet' : '', 'aria-label': texts.label(what, version.writer) }, what);
   choose.addEventListener('click', async () => {
     choose.disabled = true;
     try {
@@ -88,7 +88,7 @@ function card(found, version, wins, done) {
     } catch (error) { choose.disabled = false; toast(general.failed(why(error))); }
   });
   const rows = [
-    [texts.when, date(version.created)], [texts.origin, h('code', { title: version.origin }, brief(version.origin))], [texts.stamp, h('code', null, version.stamp)],
+    [texts.when, date(version.created)], [texts.writer, h('code', { title: version.writer }, brief(version.writer))], [texts.stamp, h('code', null, version.stamp)],
     version.blake3 ? [texts.hash, h('code', { className: 'hash' }, version.blake3)] : null,
     [texts.clock, h('ul', { className: 'clock' }, Object.entries(version.clock).map(([node, stamp]) => h('li', null, h('code', null, `${brief(node)} ${stamp}`))))],
   ];

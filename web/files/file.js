@@ -114,7 +114,7 @@ function facts(blob, found) {
   const clock = Object.entries(blob.clock);
   const rows = [
     [texts.size, `${size(blob.size)}${blob.size >= 1024 ? ` (${count(blob.size)} bytes)` : ''}`], [texts.type, blob.media_type],
-    [texts.written, `${date(blob.created)}, ${texts.by} ${brief(blob.origin)}`], [texts.id, h('code', null, blob.id)],
+    [texts.written, `${date(blob.created)}, ${texts.by} ${brief(blob.writer)}`], [texts.id, h('code', null, blob.id)],
     [texts.blake3, h('code', null, blob.blake3)], [texts.sha256, h('code', null, blob.sha256)],
     [texts.version, h('code', null, blob.version)],
   ];

@@ -63,7 +63,7 @@ export function messagesView(place) {
       history.scrollTop = history.scrollHeight;
       pending();
       stop();
-      stop = follow(() => `/messages/stream?after=${encodeURIComponent(last)}`, { message: (message) => { add(message); if (message.origin !== me) announce(message.body); } }, refresh);
+      stop = follow(() => `/messages/stream?after=${encodeURIComponent(last)}`, { message: (message) => { add(message); if (message.sender !== me) announce(message.body); } }, refresh);
     } catch (error) { if (!stopped) show(empty, problem(error, load)); }
   }
 
@@ -105,7 +105,7 @@ function entry(message) {
     h('p', { className: 'soft' },
       isPending ? h('span', { className: 'chip warn' }, texts.pending) : ordered ? h('span', { className: 'chip good' }, texts.ordered1(message.number)) : null,
       ordered && !isPending ? `${texts.slot(message.slot)} · ` : null,
-      `${texts.from} ${brief(message.origin)} · `, h('time', { dateTime: message.sent, title: date(message.sent) }, clock(message.sent))));
+      `${texts.from} ${brief(message.sender)} · `, h('time', { dateTime: message.sent, title: date(message.sent) }, clock(message.sent))));
 }
 
 function form(posted) {

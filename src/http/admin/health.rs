@@ -21,7 +21,7 @@ use serde::Deserialize;
 use crate::NO_STORE;
 use crate::auth::may::MayRead;
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 use crate::syntax::flags::is_set;
 
 /// How many pages of records one request checks.
@@ -99,9 +99,9 @@ pub(crate) async fn at_risk(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let least = if query.lost.as_deref().is_some_and(is_set) { Safety::Unavailable } else { Safety::UnderReplicated };
-    let (origin, now, mut blobs) = (origin_of(&request, &service.settings), (service.wall)(), Vec::new());
+    let (base_url, now, mut blobs) = (base_url_of(&request, &service.settings), (service.wall)(), Vec::new());
     let describe = |file: CheckedFile| {
-        let mut blob = BlobResponse::new(&origin, file.blob, file.version, Some(&file.payload), now);
+        let mut blob = BlobResponse::new(&base_url, file.blob, file.version, Some(&file.payload), now);
         blob.copies = Some(file.copies);
         blob
     };

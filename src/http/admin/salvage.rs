@@ -14,7 +14,7 @@ use crate::NO_STORE;
 use crate::auth::may::MayAdmin;
 use crate::auth::principal;
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 
 /// Whether to act.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -43,9 +43,9 @@ pub(crate) async fn salvage(
     query: Query<SalvageQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (blob, origin) = (id.parse::<BlobId>()?, origin_of(&request, &service.settings));
+    let (blob, base_url) = (id.parse::<BlobId>()?, base_url_of(&request, &service.settings));
     let survivor = service.find_survivor(blob).await?;
-    let older = BlobResponse::new(&origin, blob, survivor.version, Some(&survivor.payload), (service.wall)());
+    let older = BlobResponse::new(&base_url, blob, survivor.version, Some(&survivor.payload), (service.wall)());
     if query.confirm {
         Box::pin(service.salvage(principal(&request), client_of(&request), survivor)).await?;
     }

@@ -15,7 +15,7 @@ use crate::auth::link_query;
 use crate::auth::may::{May, MayRead};
 use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 
 /// Lists the nodes that store the current version of a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
@@ -46,7 +46,7 @@ pub(crate) async fn qr(May(blob): MayRead<BlobId>, request: HttpRequest, service
 pub(crate) fn qr_code(request: &HttpRequest, service: &Service, path: &str) -> Result<HttpResponse, Error> {
     let query = link_query(request).map(|query| format!("?{query}")).unwrap_or_default();
     let too_long = |_| Error::Invalid("long-link", "This link is too long for a QR code.".to_owned());
-    let code = QrCode::new(origin_of(request, &service.settings) + path + &query).map_err(too_long)?;
+    let code = QrCode::new(base_url_of(request, &service.settings) + path + &query).map_err(too_long)?;
     let image = code.render::<svg::Color<'_>>().min_dimensions(256, 256).build();
     Ok(HttpResponse::Ok()
         .content_type("image/svg+xml")

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::auth::may::MayRead;
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 use crate::syntax::flags::is_set;
 
 /// Entries of a page by default.
@@ -52,9 +52,10 @@ pub(crate) async fn list(
     let is_counted = params.copies.as_deref().is_some_and(is_set);
     let query = query(params.into_inner())?;
     let page = service.list_blobs(&query)?;
-    let origin = origin_of(&request, &service.settings);
+    let base_url = base_url_of(&request, &service.settings);
     let now = (service.wall)();
-    let mut blobs: Vec<_> = page.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(&origin, *blob, record, now)).collect();
+    let mut blobs: Vec<_> =
+        page.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(&base_url, *blob, record, now)).collect();
     if is_counted {
         let counts = service.count_copies(&page).await?;
         for (blob, count) in blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts) {

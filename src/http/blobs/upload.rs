@@ -41,7 +41,7 @@ use serde::Deserialize;
 use crate::auth;
 use crate::auth::may::{May, MayCreate};
 use crate::errors::refuse_upload;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 use crate::syntax::disposition::clean_name;
 use crate::syntax::{accept, digests};
 use crate::{NO_STORE, body, page, shares};
@@ -381,8 +381,8 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
     if query.visible.is_some() {
         join_all(written.iter().map(|written| service.blobs.make_visible(written.blob))).await;
     }
-    let origin = origin_of(request, &service.settings);
-    let described = written.iter().map(|written| describe(request, service, &origin, written, query)).collect::<Result<Vec<_>, _>>()?;
+    let base_url = base_url_of(request, &service.settings);
+    let described = written.iter().map(|written| describe(request, service, &base_url, written, query)).collect::<Result<Vec<_>, _>>()?;
     let mut answer = if written.iter().any(|written| Some(written.copies) < query.copies) {
         HttpResponse::Accepted()
     } else if written.iter().all(|written| written.replaced) {
@@ -396,9 +396,9 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
     }
     if let [written] = written {
         let location = if written.blob.is_of_key() {
-            link_of(&origin, written.blob, written.payload.as_ref())
+            link_of(&base_url, written.blob, written.payload.as_ref())
         } else {
-            link(&origin, written.blob, None)
+            link(&base_url, written.blob, None)
         };
         answer.insert_header((header::LOCATION, location)).insert_header(("Version", written.version.to_string()));
         if let Some(payload) = &written.payload {
@@ -416,8 +416,14 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
 }
 
 /// Describes a written blob. A private blob outside buckets gets a shared link, so that a browser can open it.
-fn describe(request: &HttpRequest, service: &Service, origin: &str, written: &Written, query: &UploadQuery) -> Result<BlobResponse, Error> {
-    let mut described = BlobResponse::new(origin, written.blob, written.version, written.payload.as_ref(), (service.wall)());
+fn describe(
+    request: &HttpRequest,
+    service: &Service,
+    base_url: &str,
+    written: &Written,
+    query: &UploadQuery,
+) -> Result<BlobResponse, Error> {
+    let mut described = BlobResponse::new(base_url, written.blob, written.version, written.payload.as_ref(), (service.wall)());
     // The restored settings of a bucket have no payload either.
     described.deleted = false;
     described.copies = query.copies.map(|_| written.copies);

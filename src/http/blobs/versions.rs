@@ -12,7 +12,7 @@ use gossip_cdn_service::{Error, Service};
 use crate::auth::may::{May, MayRead};
 use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
-use crate::links::origin_of;
+use crate::links::base_url_of;
 
 /// Lists the current version of a blob and any versions that conflict with it.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
@@ -26,7 +26,7 @@ pub(crate) async fn versions(May(blob): MayRead<BlobId>, request: HttpRequest, s
     let now = (service.wall)();
     let answer = Versions {
         id: blob.to_string(),
-        url: link_of(&origin_of(&request, &service.settings), blob, named),
+        url: link_of(&base_url_of(&request, &service.settings), blob, named),
         winner: winner.id().to_string(),
         reason: reason(&record),
         public: !service.settings.is_locked || service.allows(&Principal::Anonymous, Right::Read, Resource::Blob(blob)),
@@ -43,18 +43,18 @@ fn reason(record: &Record) -> String {
         [only] => {
             format!("Version {} is the only live version: it replaces all other writes that this node has seen.", only.id())
         }
-        [winner, second, ..] if winner.origin.is_history() && !second.origin.is_history() => {
+        [winner, second, ..] if winner.writer.is_history() && !second.writer.is_history() => {
             "The ordered write won. A majority of the voters accepted it, so a concurrent write cannot override it.".to_owned()
         }
         [winner, second, ..] if winner.stamp > second.stamp => format!(
             "The later write won. The versions are concurrent, so their timestamps decide: timestamp {} from node {} is \
              later than timestamp {} from node {}.",
-            winner.stamp, winner.origin, second.stamp, second.origin
+            winner.stamp, winner.writer, second.stamp, second.writer
         ),
         [winner, second, ..] => format!(
             "The higher node id won. The versions are concurrent and their timestamps are equal ({} and \
              {}), so the node ids decide: {} is higher than {}.",
-            winner.stamp, second.stamp, winner.origin, second.origin
+            winner.stamp, second.stamp, winner.writer, second.writer
         ),
     }
 }
@@ -66,16 +66,16 @@ mod tests {
     use super::*;
 
     fn version(node: u8, stamp: u64) -> Version {
-        let origin = NodeId::from_public_key(&[node; 32]);
+        let writer = NodeId::from_public_key(&[node; 32]);
         let stamp = Stamp(stamp);
-        Version::new(stamp, origin, Content::Tombstone, VectorClock::from_iter([(origin, stamp)]))
+        Version::new(stamp, writer, Content::Tombstone, VectorClock::from_iter([(writer, stamp)]))
     }
 
     #[test]
-    fn the_reason_names_the_rule_both_stamps_and_both_origins() {
+    fn the_reason_names_the_rule_both_stamps_and_both_writers() {
         let (a, b) = (version(1, 5), version(2, 9));
         let text = reason(&Record::from(vec![a.clone(), b.clone()]));
-        for part in [&a.stamp.to_string(), &b.stamp.to_string(), &a.origin.to_string(), &b.origin.to_string(), "timestamps decide"] {
+        for part in [&a.stamp.to_string(), &b.stamp.to_string(), &a.writer.to_string(), &b.writer.to_string(), "timestamps decide"] {
             assert!(text.contains(part), "{text}");
         }
         assert!(reason(&Record::from(vec![version(1, 7), version(2, 7)])).contains("timestamps are equal"));

@@ -38,7 +38,7 @@ pub struct Seal {
 }
 
 impl Credentials {
-    /// Seals a request to the history whose origin is `history`.
+    /// Seals a request to the history whose writer is `history`.
     pub fn seal(&self, history: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> Seal {
         let signature = self.key.sign(&requested(self.node.network, history, (period, made), blob, content));
         Seal { writer: NodeId::from_public_key(&self.node.first.0), period, made, signature }
@@ -54,10 +54,10 @@ impl Seal {
 
     /// Whether its request to `history` was over when `held` was written, so that it must not replace that version.
     pub fn is_older_than(&self, history: NodeId, held: &Version) -> bool {
-        if held.origin == history {
+        if held.writer == history {
             held.seal.as_ref().is_some_and(|held| self.period.saturating_add(2) <= held.period)
         } else {
-            held.origin.succeeds(history) || self.made.0.saturating_add(MAX_AGE) < held.stamp.wall().0
+            held.writer.succeeds(history) || self.made.0.saturating_add(MAX_AGE) < held.stamp.wall().0
         }
     }
 }

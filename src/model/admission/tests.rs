@@ -239,7 +239,7 @@ fn a_sealed_version_outdates_the_requests_of_two_periods_before() {
     let seal =
         |period| joined(11, &invitation(1)).seal(node(50), (period, WallTime(0)), BlobId::random(OwnerId::FOUNDER, [1; 16]), &payload(1));
     let mut version = write(&Record::default(), node(50), 5, payload(1));
-    assert!(!seal(0).is_older_than(version.origin, &version));
+    assert!(!seal(0).is_older_than(version.writer, &version));
     version.seal = Some(Box::new(seal(5)));
-    assert_eq!([3, 4, 5, u64::MAX].map(|period| seal(period).is_older_than(version.origin, &version)), [true, false, false, false]);
+    assert_eq!([3, 4, 5, u64::MAX].map(|period| seal(period).is_older_than(version.writer, &version)), [true, false, false, false]);
 }

@@ -1,4 +1,4 @@
-//! The ids under which histories appear in vector clocks, as the origins of ordered versions.
+//! The ids under which histories appear in vector clocks, as the writers of ordered versions.
 //!
 //! A history that `recover` founds continues an earlier one, its **ancestor**, and has a greater **timeline** number,
 //! as in PostgreSQL. Its id shows both, so that a record can rank concurrent versions without knowing any history.
@@ -18,7 +18,7 @@ const FIRST: [u8; 4] = [0xff; 4];
 const LATER: [u8; 4] = [0xff, 0xff, 0xff, 0xfe];
 
 impl NodeId {
-    /// The origin of the versions that a history of timeline 0 decides: a UUID of version 4, so that no key can have
+    /// The writer of the versions that a history of timeline 0 decides: a UUID of version 4, so that no key can have
     /// it. It changes when the network is closed, because newcomers could not check the unsigned versions from before.
     pub fn of_history(history: Uuid, network: Option<PublicKey>) -> Self {
         let hash = ContentHash::of(&[&history.as_bytes()[..], &network.map_or([0; 32], |key| key.0)].concat());
@@ -27,7 +27,7 @@ impl NodeId {
         Self(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
 
-    /// The origin of the versions that a later timeline of `ancestor` decides.
+    /// The writer of the versions that a later timeline of `ancestor` decides.
     pub fn of_timeline(history: Uuid, ancestor: Uuid, timeline: u16, network: Option<PublicKey>) -> Self {
         let mut bytes = Self::of_history(ancestor, network).0.into_bytes();
         bytes[..4].copy_from_slice(&LATER);
@@ -72,16 +72,16 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_shows_its_timeline_and_a_node_has_none() {
-        let origins = [node(1), first(1), later(2, 1, 1), later(3, 1, u16::MAX)];
-        assert_eq!(origins.map(NodeId::timeline), [None, Some(0), Some(1), Some(u16::MAX)]);
+    fn a_writer_id_shows_its_timeline_and_a_node_has_none() {
+        let writers = [node(1), first(1), later(2, 1, 1), later(3, 1, u16::MAX)];
+        assert_eq!(writers.map(NodeId::timeline), [None, Some(0), Some(1), Some(u16::MAX)]);
         let mut bytes = node(1).0.into_bytes();
         bytes[..4].copy_from_slice(&LATER);
         assert!(!NodeId(Uuid::from_bytes(bytes)).is_history(), "no key can be made to look like a history");
     }
 
     #[test]
-    fn two_recoveries_of_one_history_have_different_origins_and_neither_succeeds_the_other() {
+    fn two_recoveries_of_one_history_have_different_writers_and_neither_succeeds_the_other() {
         let (one, other) = (later(2, 1, 1), later(3, 1, 1));
         assert!(one != other && !one.succeeds(other) && !other.succeeds(one));
     }
@@ -97,9 +97,9 @@ mod tests {
     #[test]
     fn concurrent_versions_rank_by_timeline_before_their_stamps() {
         let mut record = Record::default();
-        for (origin, stamp) in [(node(1), 40), (first(1), 30), (later(2, 1, 1), 20), (later(3, 1, 2), 10)] {
-            record.insert(write(&Record::default(), origin, stamp, payload(1)));
-            assert_eq!(record.winner().unwrap().origin, origin);
+        for (writer, stamp) in [(node(1), 40), (first(1), 30), (later(2, 1, 1), 20), (later(3, 1, 2), 10)] {
+            record.insert(write(&Record::default(), writer, stamp, payload(1)));
+            assert_eq!(record.winner().unwrap().writer, writer);
         }
     }
 }

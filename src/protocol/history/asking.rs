@@ -30,7 +30,7 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest such wait.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
-/// After this many exchanges in a row in which the same node's history differs, all origins are compared.
+/// After this many exchanges in a row in which the same node's history differs, all senders are compared.
 const STRIKES: u32 = 3;
 
 /// Identifies the session that an answer belongs to.
@@ -79,8 +79,8 @@ pub(super) struct HistoryQuestion {
 
 /// Whether this node lacks something that another one has.
 pub(super) fn lacks(theirs: &Known, ours: &Known) -> bool {
-    let is_later = |(origin, last): (&NodeId, &u64)| ours.origins.get(origin).is_none_or(|ours| ours < last);
-    theirs.slot > ours.slot || theirs.origins.iter().any(is_later)
+    let is_later = |(sender, last): (&NodeId, &u64)| ours.senders.get(sender).is_none_or(|ours| ours < last);
+    theirs.slot > ours.slot || theirs.senders.iter().any(is_later)
 }
 
 impl Asking {
@@ -108,7 +108,7 @@ impl Asking {
         self.ahead = Some(node);
     }
 
-    /// That node's history differs from this one. Returns whether to compare all origins with it, or `None` if a
+    /// That node's history differs from this one. Returns whether to compare all senders with it, or `None` if a
     /// session is under way and the node is not asked now.
     pub(super) fn on_differ(&mut self, node: NodeId) -> Option<bool> {
         if self.session.is_some() {
@@ -203,7 +203,7 @@ impl Asking {
             return session.page(source, from, ours);
         }
         session.sources.retain(|_, theirs| lacks(theirs, ours));
-        let messages = |theirs: &Known| theirs.origins.values().map(|last| u128::from(*last)).sum::<u128>();
+        let messages = |theirs: &Known| theirs.senders.values().map(|last| u128::from(*last)).sum::<u128>();
         let best = session.sources.iter().max_by_key(|(_, theirs)| (theirs.slot, messages(theirs)));
         match best.map(|(node, _)| *node) {
             Some(source) => {
@@ -245,10 +245,10 @@ impl Asking {
 
 impl CatchUp {
     fn page(&mut self, source: NodeId, from: u64, ours: &Known) -> Option<HistoryQuestion> {
-        let known = |origin: &NodeId| ours.origins.get(origin).map_or(0, |last| *last);
-        let later = self.sources.get(&source)?.origins.iter().filter(|(origin, last)| known(origin) < **last);
-        let origins = later.map(|(origin, _)| (*origin, known(origin))).collect();
-        Some(HistoryQuestion { to: source, ask: Ask::UpdateMe(UpdateMe { slot: ours.slot, origins, from }), session: self.id })
+        let known = |sender: &NodeId| ours.senders.get(sender).map_or(0, |last| *last);
+        let later = self.sources.get(&source)?.senders.iter().filter(|(sender, last)| known(sender) < **last);
+        let senders = later.map(|(sender, _)| (*sender, known(sender))).collect();
+        Some(HistoryQuestion { to: source, ask: Ask::UpdateMe(UpdateMe { slot: ours.slot, senders, from }), session: self.id })
     }
 }
 

@@ -6,13 +6,13 @@
 //! Programming", 2011, section 3.4.3).
 //!
 //! A [message](crate::history::message) lists only its immediate dependencies (its frontier) instead of a full vector
-//! clock. Its origin is the node that accepted it from a client. A message that a node has accepted but not yet
+//! clock. Its sender is the node that accepted it from a client. A message that a node has accepted but not yet
 //! delivered is pending.
 //!
-//! 1. **No duplication.** An origin's messages are delivered in sequence order, and the last sequence number is
+//! 1. **No duplication.** A sender's messages are delivered in sequence order, and the last sequence number is
 //!    persisted with the delivery.
-//! 2. **No creation.** Nodes send only messages that a client submitted to their origin.
-//! 3. **Validity.** The origin retransmits a message to the voters until it has delivered the message.
+//! 2. **No creation.** Nodes send only messages that a client submitted to their sender.
+//! 3. **Validity.** The sender retransmits a message to the voters until it has delivered the message.
 //! 4. **Uniform agreement.** A message that any node has delivered is on the disks of a quorum, so it is not lost. A
 //!    node that lacks it notices at its next gossip exchange ([`Causal::on_history`]).
 //! 5. **Causal order.** A message is delivered after everything in its frontier.
@@ -32,7 +32,7 @@ use early::{Before, Early};
 use serde::{Deserialize, Serialize};
 
 use crate::history::epoch::Epoch;
-use crate::history::message::{Body, Channel, Frontier, MAX_ORIGINS, Message, MessageId};
+use crate::history::message::{Body, Channel, Frontier, MAX_SENDERS, Message, MessageId};
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, WallTime};
 use crate::planted::{Bug, is_planted};
@@ -59,15 +59,15 @@ pub const TOLD_BUDGET: usize = 1 << 20;
 /// What a node tells another one about causal messages.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Tell {
-    /// The number of the epoch that the sender is in.
+    /// The number of the epoch that the reporting node is in.
     pub epoch: u64,
-    /// Messages that the sender has on disk.
+    /// Messages that it has on disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<Message>,
     /// Names of other messages that it has on disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holds: Vec<MessageId>,
-    /// Names of messages that the sender, or a node that it heard from, has delivered.
+    /// Names of messages that it, or a node that it heard from, has delivered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<MessageId>,
     /// Names of messages that it lacks and asks for.
@@ -80,7 +80,7 @@ pub struct Tell {
 pub enum Whom {
     /// That node.
     Node(NodeId),
-    /// In a small network, all learners except the message's origin. Each voter tells them all directly.
+    /// In a small network, all learners except the message's sender. Each voter tells them all directly.
     Learners,
     /// In a large network, the nodes to which this node passes rumors on.
     Rumor,
@@ -104,7 +104,7 @@ pub enum CausalEffect {
 /// What the channel remembers on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CausalMemory {
-    /// The number of the last delivered message of each origin.
+    /// The number of the last delivered message of each sender.
     pub delivered: BTreeMap<NodeId, u64>,
     /// Messages that are stored and not delivered.
     pub pending: Vec<Message>,
@@ -170,7 +170,7 @@ impl Causal {
     /// A node in `epoch`, with what its disk remembers.
     pub fn new(me: NodeId, epoch: Epoch, durable: CausalMemory, now: Instant) -> Self {
         let CausalMemory { delivered, pending, newest, slot } = durable;
-        let own = pending.iter().filter(|message| message.id.origin == me).map(|message| message.id.sequence).max();
+        let own = pending.iter().filter(|message| message.id.sender == me).map(|message| message.id.sequence).max();
         let mut machine = Self {
             me,
             sent: own.max(delivered.get(&me).copied()).unwrap_or(0),
@@ -212,7 +212,7 @@ impl Causal {
     /// Sends the messages that were held back.
     pub fn speak(&mut self, now: Instant, out: &mut Vec<CausalEffect>) {
         if std::mem::take(&mut self.silent) {
-            let own = self.pending.iter_mut().filter(|(id, _)| id.origin == self.me);
+            let own = self.pending.iter_mut().filter(|(id, _)| id.sender == self.me);
             own.for_each(|(_, pending)| pending.told = None);
             self.retransmit(now, out);
             self.try_deliver(out);
@@ -220,7 +220,7 @@ impl Causal {
     }
 
     fn is_withheld(&self, id: MessageId) -> bool {
-        self.silent && id.origin == self.me
+        self.silent && id.sender == self.me
     }
 
     /// Number of this node's last message.
@@ -228,12 +228,12 @@ impl Causal {
         self.sent
     }
 
-    /// The greatest number of an origin's messages that is known here.
-    pub fn last_of(&self, origin: NodeId) -> u64 {
-        let first = MessageId { origin, channel: Channel::Causal, sequence: 0 };
+    /// The greatest number of a sender's messages that is known here.
+    pub fn last_of(&self, sender: NodeId) -> u64 {
+        let first = MessageId { sender, channel: Channel::Causal, sequence: 0 };
         let last = MessageId { sequence: u64::MAX, ..first };
         let pending = self.pending.range(first..=last).next_back().map(|(id, _)| id.sequence);
-        pending.max(self.delivered.get(&origin).copied()).unwrap_or(0)
+        pending.max(self.delivered.get(&sender).copied()).unwrap_or(0)
     }
 
     /// An undelivered message, if it is here.
@@ -254,7 +254,7 @@ impl Causal {
 
     /// Whether a message is delivered here.
     pub fn is_delivered(&self, id: MessageId) -> bool {
-        self.delivered.get(&id.origin).is_some_and(|last| id.sequence <= *last)
+        self.delivered.get(&id.sender).is_some_and(|last| id.sequence <= *last)
     }
 
     /// The undelivered messages that are here.
@@ -264,13 +264,13 @@ impl Causal {
 
     /// The frontier of a causal message that this node would send now.
     pub fn frontier(&self) -> Frontier {
-        Frontier { slot: self.slot.max(self.after), newest: self.newest.iter().copied().filter(|id| id.origin != self.me).collect() }
+        Frontier { slot: self.slot.max(self.after), newest: self.newest.iter().copied().filter(|id| id.sender != self.me).collect() }
     }
 
     /// Whether all causal messages of this node are on its disk.
     pub fn has_kept_own(&self) -> bool {
         let is_kept = |id: &MessageId| self.is_delivered(*id) || self.pending.get(id).is_some_and(|pending| pending.durable);
-        self.newest.iter().filter(|id| id.origin == self.me).all(is_kept)
+        self.newest.iter().filter(|id| id.sender == self.me).all(is_kept)
     }
 
     /// The frontier of an ordered message that this node would send now.
@@ -298,7 +298,7 @@ impl Causal {
             return None;
         }
         self.sent += 1;
-        let id = MessageId { origin: self.me, channel: Channel::Causal, sequence: self.sent };
+        let id = MessageId { sender: self.me, channel: Channel::Causal, sequence: self.sent };
         let message = Message { id, frontier: self.frontier(), media_type, body, sent };
         self.newest = BTreeSet::from([id]);
         self.store(message, now, out);
@@ -317,10 +317,10 @@ impl Causal {
     /// A message whose dependencies are all delivered is accepted even beyond these limits. Otherwise, nodes whose
     /// buffers are full of different messages could deadlock, because no message would reach a quorum.
     fn has_room(&self, message: &Message) -> bool {
-        let MessageId { origin, sequence, .. } = message.id;
-        let last = self.delivered.get(&origin);
-        // One place is kept free for this node as an origin.
-        if last.is_none() && self.delivered.len() + self.pending.len() >= MAX_ORIGINS - 1 {
+        let MessageId { sender, sequence, .. } = message.id;
+        let last = self.delivered.get(&sender);
+        // One place is kept free for this node as a sender.
+        if last.is_none() && self.delivered.len() + self.pending.len() >= MAX_SENDERS - 1 {
             return false;
         }
         let few = self.pending.len().saturating_sub(self.own() + self.names) < MAX_PENDING / 2 && self.bytes < MAX_PENDING_BYTES;
@@ -329,7 +329,7 @@ impl Causal {
 
     /// How many bytes a message adds to those of other nodes: none if it is this node's own.
     fn weight(&self, message: &Message) -> usize {
-        if message.id.origin == self.me { 0 } else { message.length() }
+        if message.id.sender == self.me { 0 } else { message.length() }
     }
 
     fn store(&mut self, message: Message, now: Instant, out: &mut Vec<CausalEffect>) {
@@ -364,7 +364,7 @@ impl Causal {
     /// A node acknowledges a message only when the message is on disk. An acknowledgement counts only for the epoch in
     /// which it was sent, so in a new epoch the node acknowledges its pending messages again.
     fn on_stored(&mut self, id: MessageId, out: &mut Vec<CausalEffect>) {
-        let own = id.origin == self.me;
+        let own = id.sender == self.me;
         if own {
             out.push(CausalEffect::Accepted(id));
         }
@@ -381,8 +381,8 @@ impl Causal {
         out.push(CausalEffect::Tell(Whom::Rumor, whole.clone()));
         if voter {
             out.push(CausalEffect::Tell(Whom::Learners, whole.clone()));
-            if !own && !self.epoch().voters.contains(&id.origin) {
-                out.push(CausalEffect::Tell(Whom::Node(id.origin), Tell { epoch, holds: vec![id], ..Tell::default() }));
+            if !own && !self.epoch().voters.contains(&id.sender) {
+                out.push(CausalEffect::Tell(Whom::Node(id.sender), Tell { epoch, holds: vec![id], ..Tell::default() }));
             }
         }
         for to in self.epoch().others(self.me) {
@@ -482,7 +482,7 @@ impl Causal {
         own.into_iter().chain(message.frontier.causal()).map(Before::Message).find(|before| !self.is_here(*before))
     }
 
-    /// The last delivered message of each origin. Two nodes compare these when they meet.
+    /// The last delivered message of each sender. Two nodes compare these when they meet.
     pub fn delivered(&self) -> &BTreeMap<NodeId, u64> {
         &self.delivered
     }
@@ -546,8 +546,8 @@ impl Causal {
 
     /// Delivers messages until no more can be delivered.
     fn try_deliver(&mut self, out: &mut Vec<CausalEffect>) {
-        // A delivered message may unblock messages of origins that were checked before. So the search begins again at
-        // the first origin until it finds nothing.
+        // A delivered message may unblock messages of senders that were checked before. So the search begins again at
+        // the first sender until it finds nothing.
         let (mut from, mut found) = (None, false);
         loop {
             let Some(message) = self.deliverable(from) else {
@@ -557,37 +557,37 @@ impl Causal {
                 from = None;
                 continue;
             };
-            (from, found) = (Some(message.id.origin), true);
+            (from, found) = (Some(message.id.sender), true);
             self.pending.remove(&message.id);
             self.bytes -= self.weight(&message);
-            self.delivered.insert(message.id.origin, message.id.sequence);
+            self.delivered.insert(message.id.sender, message.id.sequence);
             // Another node may have used this node's key too. Its messages then count as sent by this node.
-            if message.id.origin == self.me {
+            if message.id.sender == self.me {
                 self.sent = self.sent.max(message.id.sequence);
             }
-            // This node's last message stays in `newest` when an earlier one of the same origin is delivered, also if
+            // This node's last message stays in `newest` when an earlier one of the same sender is delivered, also if
             // it was sent under an earlier key. Messages delivered since then do not come before it.
-            let sent = if message.id.origin == self.me { self.sent } else { message.id.sequence };
-            let last = self.newest.iter().filter(|id| id.origin == message.id.origin).map(|id| id.sequence).max();
-            self.newest.retain(|id| !message.frontier.newest.contains(id) && (id.origin != message.id.origin));
+            let sent = if message.id.sender == self.me { self.sent } else { message.id.sequence };
+            let last = self.newest.iter().filter(|id| id.sender == message.id.sender).map(|id| id.sequence).max();
+            self.newest.retain(|id| !message.frontier.newest.contains(id) && (id.sender != message.id.sender));
             self.newest.insert(MessageId { sequence: sent.max(last.unwrap_or(0)), ..message.id });
             self.disk.push_back(AfterCausal::Delivered(message.id));
             out.push(CausalEffect::Deliver(message));
         }
     }
 
-    /// The next message that can be delivered, of origin `from` or of a later one. For each origin only the next
+    /// The next message that can be delivered, of sender `from` or of a later one. For each sender only the next
     /// message can be delivered, so only that one is checked.
     fn deliverable(&self, from: Option<NodeId>) -> Option<Message> {
-        let first = from.map(|origin| MessageId { origin, channel: Channel::Causal, sequence: 0 });
+        let first = from.map(|sender| MessageId { sender, channel: Channel::Causal, sequence: 0 });
         let mut following = self.pending.range((first.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded)).next();
-        while let Some((MessageId { origin, .. }, _)) = following {
-            let sequence = self.delivered.get(origin).map_or(0, |last| *last) + 1;
-            let next = MessageId { origin: *origin, channel: Channel::Causal, sequence };
+        while let Some((MessageId { sender, .. }, _)) = following {
+            let sequence = self.delivered.get(sender).map_or(0, |last| *last) + 1;
+            let next = MessageId { sender: *sender, channel: Channel::Causal, sequence };
             if let Some(message) = self.pending.get(&next).and_then(|pending| self.may_deliver(pending)) {
                 return Some(message.clone());
             }
-            let end = MessageId { origin: *origin, channel: Channel::Causal, sequence: u64::MAX };
+            let end = MessageId { sender: *sender, channel: Channel::Causal, sequence: u64::MAX };
             following = self.pending.range((Bound::Excluded(end), Bound::Unbounded)).next();
         }
         None
@@ -640,12 +640,12 @@ impl Causal {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.pending.len() <= MAX_PENDING + MAX_NAMES + MAX_ORIGINS, "the number of pending messages must stay within its limit");
-        assert!(self.bytes == 0 || self.pending().any(|message| message.id.origin != self.me), "only peers' bytes may count");
-        assert!(self.delivered.len() <= MAX_ORIGINS, "the number of message origins must not exceed MAX_ORIGINS");
+        assert!(self.pending.len() <= MAX_PENDING + MAX_NAMES + MAX_SENDERS, "the number of pending messages must stay within its limit");
+        assert!(self.bytes == 0 || self.pending().any(|message| message.id.sender != self.me), "only peers' bytes may count");
+        assert!(self.delivered.len() <= MAX_SENDERS, "the number of senders must not exceed MAX_SENDERS");
         assert!(self.pending.keys().all(|id| !self.is_delivered(*id)), "a delivered message must not be pending");
         assert!(self.delivered.get(&self.me).is_none_or(|last| *last <= self.sent), "an unsent message must not be delivered");
-        assert!(self.newest.len() <= self.delivered.len() + self.pending.len() + 1, "the frontier must have at most one entry per origin");
+        assert!(self.newest.len() <= self.delivered.len() + self.pending.len() + 1, "the frontier must have at most one entry per sender");
     }
 }
 

@@ -59,8 +59,8 @@ impl Link {
 
 fn hash_message(hasher: &mut Hasher, Message { id, frontier, media_type, body, sent }: &Message) {
     hash_numbers(hasher, &[sent.0, frontier.slot, frontier.newest.len() as u64, media_type.len() as u64, body.bytes().len() as u64]);
-    for MessageId { origin, channel, sequence } in std::iter::once(id).chain(&frontier.newest) {
-        hash_numbers(hasher.update(origin.0.as_bytes()), &[u64::from(*channel == Channel::Ordered), *sequence]);
+    for MessageId { sender, channel, sequence } in std::iter::once(id).chain(&frontier.newest) {
+        hash_numbers(hasher.update(sender.0.as_bytes()), &[u64::from(*channel == Channel::Ordered), *sequence]);
     }
     hasher.update(media_type.as_bytes()).update(body.bytes());
 }
@@ -81,11 +81,11 @@ mod tests {
 
     #[test]
     fn every_part_of_a_batch_changes_all_later_links() {
-        let id = MessageId { origin: node(1), channel: Channel::Ordered, sequence: 1 };
+        let id = MessageId { sender: node(1), channel: Channel::Ordered, sequence: 1 };
         let one = || Message { id, frontier: Frontier::default(), media_type: "a".into(), body: Body::Text("b".into()), sent: WallTime(1) };
         let messages = [
             one(),
-            Message { id: MessageId { origin: node(2), ..id }, ..one() },
+            Message { id: MessageId { sender: node(2), ..id }, ..one() },
             Message { id: MessageId { sequence: 2, ..id }, ..one() },
             Message { frontier: Frontier { slot: 1, newest: [].into() }, ..one() },
             Message { frontier: Frontier { slot: 0, newest: [id].into() }, ..one() },

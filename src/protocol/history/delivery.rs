@@ -27,7 +27,7 @@ pub(super) struct Delivery {
     index: u64,
     slot: u64,
     number: u64,
-    /// The number of the last delivered ordered message of each origin.
+    /// The number of the last delivered ordered message of each sender.
     ordered: BTreeMap<NodeId, u64>,
     /// Decided slots whose frontiers are not delivered yet.
     decided: VecDeque<(u64, Batch)>,
@@ -62,7 +62,7 @@ impl Delivery {
 
     /// Whether an ordered message is delivered here.
     pub(super) fn is_delivered(&self, id: MessageId) -> bool {
-        self.ordered.get(&id.origin).is_some_and(|last| id.sequence <= *last)
+        self.ordered.get(&id.sender).is_some_and(|last| id.sequence <= *last)
     }
 
     /// That slot is decided, and any slots since the last one held outcomes.

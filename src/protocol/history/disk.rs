@@ -55,8 +55,8 @@ impl Founding {
         self.ancestor() == other.ancestor() && self.timeline() > other.timeline()
     }
 
-    /// The origin of the versions that it decides. `network` is the key of a closed network.
-    pub fn origin(&self, network: Option<PublicKey>) -> NodeId {
+    /// The id under which it writes the versions that it decides. `network` is the key of a closed network.
+    pub fn writer_id(&self, network: Option<PublicKey>) -> NodeId {
         match self.descent {
             Some((ancestor, timeline)) => NodeId::of_timeline(self.id, ancestor, timeline, network),
             None => NodeId::of_history(self.id, network),
@@ -79,7 +79,7 @@ pub struct Owner {
     pub before: BTreeMap<NodeId, Last>,
 }
 
-/// The numbers of an origin's last messages.
+/// The numbers of a sender's last messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Last {
     /// The last one in the causal channel.
@@ -93,7 +93,7 @@ impl Owner {
     /// this disk. Its messages have numbers above the last one that is recorded here.
     pub fn said(&self, id: MessageId) -> bool {
         let before = |last: &Last| id.sequence <= if id.channel == Channel::Causal { last.causal } else { last.ordered };
-        id.origin == self.node || self.before.get(&id.origin).is_some_and(before)
+        id.sender == self.node || self.before.get(&id.sender).is_some_and(before)
     }
 }
 
@@ -204,9 +204,9 @@ pub struct Remembered {
     pub index: u64,
     /// How many of them are ordered: the last number.
     pub number: u64,
-    /// The last delivered causal message of each origin.
+    /// The last delivered causal message of each sender.
     pub causal: Vec<Message>,
-    /// The number of the last delivered ordered message of each origin.
+    /// The number of the last delivered ordered message of each sender.
     pub ordered: BTreeMap<NodeId, u64>,
 }
 

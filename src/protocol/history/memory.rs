@@ -79,7 +79,7 @@ impl MemoryHistory {
     ///
     /// # Panics
     ///
-    /// If slots or places are not given in order, or an origin's messages are not delivered in order.
+    /// If slots or places are not given in order, or a sender's messages are not delivered in order.
     pub fn apply(&mut self, change: HistoryChange) {
         if let HistoryChange::Join(founding) = change {
             self.tables().cut(u64::MAX);
@@ -127,7 +127,7 @@ impl MemoryHistory {
                 if !tables.withheld.contains(&message.id) {
                     tables.kept.remove(&message.id);
                 }
-                let last = tables.last.insert((message.id.channel, message.id.origin), message.id.sequence);
+                let last = tables.last.insert((message.id.channel, message.id.sender), message.id.sequence);
                 assert!(message.follows(last.unwrap_or(0)), "each node's messages must be delivered in sequence order");
                 tables.indexes.insert(place.id, place.index);
                 tables.places.insert(place.index, place);
@@ -195,7 +195,7 @@ impl HistoryStore for MemoryHistory {
         let tables = self.current();
         let of = |channel: Channel| tables.last.iter().filter(move |((of, _), _)| *of == channel).map(|((_, node), last)| (*node, *last));
         let last = of(Channel::Causal)
-            .filter_map(|(origin, sequence)| tables.messages.get(&MessageId { origin, channel: Channel::Causal, sequence }).cloned());
+            .filter_map(|(sender, sequence)| tables.messages.get(&MessageId { sender, channel: Channel::Causal, sequence }).cloned());
         let is_left = |id: &Uuid| !id.is_nil() && self.founding.is_some_and(|founding| founding.id != *id);
         Ok(Remembered {
             founding: self.founding,

@@ -1,15 +1,15 @@
 //! Messages of the history (the replicated log), and their ids.
 //!
-//! An id consists of the message's origin (the node that accepted it from a client), its channel (causal or ordered),
+//! An id consists of the message's sender (the node that accepted it from a client), its channel (causal or ordered),
 //! and a sequence number.
 //!
-//! 1. An origin numbers its causal and its ordered messages separately, starting at 1, and never reuses an id. A node
-//!    whose disk has lost messages takes a new key, and thus becomes a new origin.
+//! 1. A sender numbers its causal and its ordered messages separately, starting at 1, and never reuses an id. A node
+//!    whose disk has lost messages takes a new key, and thus becomes a new sender.
 //! 2. Causal sequence numbers have no gaps. Ordered sequence numbers can have gaps: after a restart, a node skips the
 //!    numbers of messages that it may have sent but not written to disk. If it jumps from 10 to 267, for example,
 //!    message 267 lists message 10 as a dependency, to show that the gap is intended.
-//! 3. A message's **frontier** lists its causal dependencies: what its origin had delivered or sent before it. Earlier
-//!    messages of the same origin and channel are implied by the sequence number.
+//! 3. A message's **frontier** lists its causal dependencies: what its sender had delivered or sent before it. Earlier
+//!    messages of the same sender and channel are implied by the sequence number.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,17 +26,17 @@ use crate::model::version::MAX_TEXT;
 
 /// Largest body of a message, in bytes.
 pub const MAX_BODY: usize = 64 << 10;
-/// Most origins of one history. This version does not support networks in which more nodes send messages.
-pub const MAX_ORIGINS: usize = 10_000;
-/// Most names in a frontier: the newest message of each origin, and the origin's last ordered one. Usually there are 0
+/// Most senders of one history. This version does not support networks in which more nodes send messages.
+pub const MAX_SENDERS: usize = 10_000;
+/// Most names in a frontier: the newest message of each sender, and the sender's last ordered one. Usually there are 0
 /// to 3.
-pub const MAX_FRONTIER: usize = MAX_ORIGINS + 1;
+pub const MAX_FRONTIER: usize = MAX_SENDERS + 1;
 
 /// How a message is ordered among others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Channel {
-    /// It is delivered after everything that its origin had delivered, and after its origin's earlier causal messages.
+    /// It is delivered after everything that its sender had delivered, and after its sender's earlier causal messages.
     Causal,
     /// It has the same number 1, 2, 3, ... on every node.
     Ordered,
@@ -51,20 +51,20 @@ impl Channel {
     }
 }
 
-/// The name of a message: `c<sequence>.<origin>` or `o<sequence>.<origin>`.
+/// The name of a message: `c<sequence>.<sender>` or `o<sequence>.<sender>`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId {
     /// The node that took it from a client.
-    pub origin: NodeId,
+    pub sender: NodeId,
     /// Its channel.
     pub channel: Channel,
-    /// Its number among its origin's messages of this channel, from 1.
+    /// Its number among its sender's messages of this channel, from 1.
     pub sequence: u64,
 }
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}.{}", self.channel.letter(), self.sequence, self.origin)
+        write!(f, "{}{}.{}", self.channel.letter(), self.sequence, self.sender)
     }
 }
 
@@ -73,7 +73,7 @@ impl FromStr for MessageId {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         let bad = || NameError::new(text, "a message id of the form c<sequence>.<node id> or o<sequence>.<node id>");
-        let (head, origin) = text.split_once('.').ok_or_else(bad)?;
+        let (head, sender) = text.split_once('.').ok_or_else(bad)?;
         let (channel, digits) = match head.strip_prefix('c') {
             Some(digits) => (Channel::Causal, digits),
             None => (Channel::Ordered, head.strip_prefix('o').ok_or_else(bad)?),
@@ -83,7 +83,7 @@ impl FromStr for MessageId {
         if sequence == 0 || sequence.to_string() != digits {
             return Err(bad());
         }
-        Ok(Self { origin: origin.parse().map_err(|_| bad())?, channel, sequence })
+        Ok(Self { sender: sender.parse().map_err(|_| bad())?, channel, sequence })
     }
 }
 
@@ -92,7 +92,7 @@ text_serde!(MessageId);
 /// What comes before a message.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Frontier {
-    /// The last slot that the origin had delivered, or may have reported to a client before a crash.
+    /// The last slot that the sender had delivered, or may have reported to a client before a crash.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub slot: u64,
     /// The newest causal messages delivered or sent there: those that come before no other of them. If the number of an
@@ -130,7 +130,7 @@ pub struct Message {
     pub media_type: String,
     /// The body, at most [`MAX_BODY`] bytes.
     pub body: Body,
-    /// When its origin took it from a client, by the origin's clock.
+    /// When its sender took it from a client, by the sender's clock.
     pub sent: WallTime,
 }
 
@@ -171,7 +171,7 @@ pub enum MessageError {
     /// The media type is longer than [`MAX_TEXT`].
     #[error("the media type of a message is longer than {MAX_TEXT} bytes")]
     MediaTypeTooLong,
-    /// The frontier names the message itself or a later one of its origin, an ordered message of another origin, or
+    /// The frontier names the message itself or a later one of its sender, an ordered message of another sender, or
     /// more than [`MAX_FRONTIER`] messages.
     #[error("a message has too many dependencies, or depends on a message that cannot precede it")]
     InvalidFrontier,
@@ -232,7 +232,7 @@ impl Message {
             return Err(MessageError::NotCanonical);
         }
         let earlier = |named: &MessageId| {
-            let own = named.origin == self.id.origin && named.channel == self.id.channel;
+            let own = named.sender == self.id.sender && named.channel == self.id.channel;
             let may_be_named = named.channel == Channel::Causal || own;
             may_be_named && named.sequence > 0 && (!own || named.sequence < self.id.sequence)
         };
@@ -243,7 +243,7 @@ impl Message {
         }
     }
 
-    /// Whether this is its origin's next message after number `last`. It is if it has the next number, or if it is
+    /// Whether this is its sender's next message after number `last`. It is if it has the next number, or if it is
     /// ordered and names a message up to `last` in its frontier.
     pub fn follows(&self, last: u64) -> bool {
         let names_one = || self.frontier.newest.iter().any(|id| id.channel == Channel::Ordered && id.sequence <= last);
@@ -285,13 +285,13 @@ pub(crate) mod tests {
     use crate::model::fixture::horizon;
     use crate::model::fixture::node;
 
-    /// A message of node `origin`, after `newest`.
-    pub(crate) fn message(origin: u8, channel: Channel, sequence: u64, newest: &[MessageId]) -> Message {
+    /// A message of node `sender`, after `newest`.
+    pub(crate) fn message(sender: u8, channel: Channel, sequence: u64, newest: &[MessageId]) -> Message {
         Message {
-            id: MessageId { origin: node(origin), channel, sequence },
+            id: MessageId { sender: node(sender), channel, sequence },
             frontier: Frontier { slot: 0, newest: newest.iter().copied().collect() },
             media_type: "text/plain".into(),
-            body: Body::of(format!("{origin}/{sequence}").into_bytes()),
+            body: Body::of(format!("{sender}/{sequence}").into_bytes()),
             sent: WallTime(0),
         }
     }
@@ -300,9 +300,9 @@ pub(crate) mod tests {
     fn a_name_has_one_spelling() {
         let id = message(1, Channel::Causal, 12, &[]).id;
         assert_eq!(id.to_string().parse(), Ok(id));
-        let origin = id.origin;
+        let sender = id.sender;
         for bad in
-            [format!("c012.{origin}"), format!("c+1.{origin}"), format!("c0.{origin}"), format!("x1.{origin}"), "c1".into(), String::new()]
+            [format!("c012.{sender}"), format!("c+1.{sender}"), format!("c0.{sender}"), format!("x1.{sender}"), "c1".into(), String::new()]
         {
             assert!(bad.parse::<MessageId>().is_err(), "{bad}");
         }
@@ -322,7 +322,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_message_takes_no_more_on_its_way_than_it_says() {
-        let newest: Vec<MessageId> = (2..9).map(|origin| message(origin, Channel::Causal, u64::MAX, &[]).id).collect();
+        let newest: Vec<MessageId> = (2..9).map(|sender| message(sender, Channel::Causal, u64::MAX, &[]).id).collect();
         let every: String = (0..0x100).filter_map(char::from_u32).collect();
         for body in [vec![], vec![0; 1000], vec![0xff; 1000], vec![b'a'; 1000], every.into_bytes(), b"{\"a\":\"\\\\\"}\r\n".repeat(100)] {
             let mut message = Message { body: Body::of(body), ..message(1, Channel::Ordered, u64::MAX, &newest) };

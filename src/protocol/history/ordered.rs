@@ -174,7 +174,7 @@ pub struct Ordered {
 }
 
 impl Ordered {
-    /// A node with what its disk remembers, where `ordered` names the last message of each origin in all decided slots,
+    /// A node with what its disk remembers, where `ordered` names the last message of each sender in all decided slots,
     /// delivered or not. `founding` is the first epoch of its history.
     pub fn new(me: NodeId, founding: Epoch, durable: Remembered, now: Instant) -> Self {
         let Remembered { promised, accepted, decided, epoch, ordered, .. } = durable;
@@ -228,11 +228,11 @@ impl Ordered {
         (voted.max(self.seen.filter(|seen| seen.node == node)), slot)
     }
 
-    /// The greatest number of an origin's messages that is known here.
-    pub fn last_of(&self, origin: NodeId) -> u64 {
+    /// The greatest number of a sender's messages that is known here.
+    pub fn last_of(&self, sender: NodeId) -> u64 {
         let accepted = self.accepted.values().flat_map(|accepted| accepted.batch.messages()).map(|message| message.id);
-        let known = self.waiting.keys().copied().chain(accepted).filter(|id| id.origin == origin).map(|id| id.sequence).max();
-        known.max(self.ordered.get(&origin).copied()).unwrap_or(0)
+        let known = self.waiting.keys().copied().chain(accepted).filter(|id| id.sender == sender).map(|id| id.sequence).max();
+        known.max(self.ordered.get(&sender).copied()).unwrap_or(0)
     }
 
     /// Whether this node remembers that it gave such a vote: it promised that ballot or a greater one, and it accepted
@@ -293,7 +293,7 @@ impl Ordered {
 
     /// Whether a message has its place in the order.
     pub fn is_ordered(&self, id: MessageId) -> bool {
-        self.ordered.get(&id.origin).is_some_and(|last| id.sequence <= *last)
+        self.ordered.get(&id.sender).is_some_and(|last| id.sequence <= *last)
     }
 
     /// The number of this node's last message in the order.
@@ -301,9 +301,9 @@ impl Ordered {
         self.last_ordered(self.me)
     }
 
-    /// The number of an origin's last message in the order.
-    pub(super) fn last_ordered(&self, origin: NodeId) -> u64 {
-        self.ordered.get(&origin).map_or(0, |last| *last)
+    /// The number of a sender's last message in the order.
+    pub(super) fn last_ordered(&self, sender: NodeId) -> u64 {
+        self.ordered.get(&sender).map_or(0, |last| *last)
     }
 
     /// A message that this node stores itself is to be ordered.
@@ -322,8 +322,8 @@ impl Ordered {
         if is_own || self.is_ordered(message.id) {
             return true;
         }
-        // There are two messages with one name. The one that comes from its origin counts.
-        if from == message.id.origin && self.waiting.get(&message.id).is_some_and(|held| *held != message) {
+        // There are two messages with one name. The one that comes from its sender counts.
+        if from == message.id.sender && self.waiting.get(&message.id).is_some_and(|held| *held != message) {
             self.drop_waiting(message.id);
         }
         let has_place = self.forwarded.on_came(from, &message, now);
@@ -374,7 +374,7 @@ impl Ordered {
     fn decide(&mut self, now: Instant, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
         self.transaction.on_signal(Signal::CommitReceived, now);
         self.participates_until = None;
-        if batch.origins().any(|origin| origin != self.me) {
+        if batch.senders().any(|sender| sender != self.me) {
             self.own_slots = 0;
         }
         self.record(slot, batch, out);
@@ -394,7 +394,7 @@ impl Ordered {
         self.accepted.retain(|accepted, _| *accepted > slot);
         for message in batch.messages().filter(|_| !is_planted(Bug::DeliveredTwice)) {
             advance_if_next(&mut self.ordered, message);
-            self.forget_ordered(message.id.origin);
+            self.forget_ordered(message.id.sender);
         }
         if let Some(next) = batch.next_epoch(&self.epoch) {
             self.epoch = next;
@@ -412,11 +412,11 @@ impl Ordered {
         out.push(OrderedEffect::Reached(slot, batch));
     }
 
-    /// Removes an origin's waiting messages up to its last one in the order: they are ordered, or never will be. Later
+    /// Removes a sender's waiting messages up to its last one in the order: they are ordered, or never will be. Later
     /// ones go on waiting.
-    fn forget_ordered(&mut self, origin: NodeId) {
-        let last = self.last_ordered(origin);
-        let [first, last] = [0, last].map(|sequence| MessageId { origin, channel: Channel::Ordered, sequence });
+    fn forget_ordered(&mut self, sender: NodeId) {
+        let last = self.last_ordered(sender);
+        let [first, last] = [0, last].map(|sequence| MessageId { sender, channel: Channel::Ordered, sequence });
         while let Some(id) = self.waiting.range(first..=last).next().map(|(id, _)| *id) {
             self.drop_waiting(id);
         }

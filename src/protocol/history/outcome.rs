@@ -38,7 +38,8 @@ pub struct Outcome {
     /// The request.
     pub request: RequestId,
     /// The node that has its client, and its bytes.
-    pub origin: NodeId,
+    #[serde(rename = "sender")]
+    pub requester: NodeId,
     /// The coordinator's decision.
     pub verdict: Verdict,
 }

@@ -202,26 +202,26 @@ fn union<'a>(all: impl Iterator<Item = &'a Holdings>) -> Holdings {
     for holdings in all {
         union.epoch = holdings.epoch;
         union.slot = union.slot.max(holdings.slot);
-        for (origin, last) in &holdings.delivered {
-            let known = union.delivered.entry(*origin).or_default();
+        for (sender, last) in &holdings.delivered {
+            let known = union.delivered.entry(*sender).or_default();
             *known = (*known).max(*last);
         }
         kept.extend(&holdings.kept);
     }
-    kept.retain(|id| union.delivered.get(&id.origin).is_none_or(|last| id.sequence > *last));
+    kept.retain(|id| union.delivered.get(&id.sender).is_none_or(|last| id.sequence > *last));
     union.kept = kept.into_iter().collect();
     union
 }
 
 fn has_all(holdings: &Holdings, all: &Holdings) -> bool {
     let kept: BTreeSet<&MessageId> = holdings.kept.iter().collect();
-    let delivered = |origin: &NodeId| holdings.delivered.get(origin).map_or(0, |last| *last);
-    let has = |id: MessageId| id.sequence <= delivered(&id.origin) || kept.contains(&id);
-    let has_range = |(origin, last): (&NodeId, &u64)| {
+    let delivered = |sender: &NodeId| holdings.delivered.get(sender).map_or(0, |last| *last);
+    let has = |id: MessageId| id.sequence <= delivered(&id.sender) || kept.contains(&id);
+    let has_range = |(sender, last): (&NodeId, &u64)| {
         // If more messages are missing than the voter has stored undelivered, it cannot have all of them.
-        let missing = last.saturating_sub(delivered(origin));
+        let missing = last.saturating_sub(delivered(sender));
         missing <= kept.len() as u64
-            && (delivered(origin) + 1..=*last).all(|sequence| has(MessageId { origin: *origin, channel: Channel::Causal, sequence }))
+            && (delivered(sender) + 1..=*last).all(|sequence| has(MessageId { sender: *sender, channel: Channel::Causal, sequence }))
     };
     holdings.slot >= all.slot && all.kept.iter().all(|id| has(*id)) && all.delivered.iter().all(has_range)
 }
@@ -236,11 +236,11 @@ mod tests {
     }
 
     fn holdings(epoch: u64, slot: u64, delivered: &[(u8, u64)], kept: &[(u8, u64)]) -> Holdings {
-        let id = |(origin, sequence): &(u8, u64)| MessageId { origin: node(*origin), channel: Channel::Causal, sequence: *sequence };
+        let id = |(sender, sequence): &(u8, u64)| MessageId { sender: node(*sender), channel: Channel::Causal, sequence: *sequence };
         Holdings {
             epoch,
             slot,
-            delivered: delivered.iter().map(|(origin, last)| (node(*origin), *last)).collect(),
+            delivered: delivered.iter().map(|(sender, last)| (node(*sender), *last)).collect(),
             kept: kept.iter().map(id).collect(),
         }
     }

@@ -75,7 +75,7 @@ pub const FAN_OUT: usize = 4;
 pub const TOLD_DIRECTLY: usize = 32;
 /// How many members besides the voters a node asks how far they are when it synchronises.
 const ASKED_BESIDE: usize = 4;
-/// An origin that sent nothing for this long is compared only when all origins are.
+/// A sender that sent nothing for this long is compared only when all senders are.
 const LATELY: Duration = Duration::from_secs(60);
 /// A list of undelivered messages ends when their bodies have this many bytes. It always has room for one message.
 pub const UNDELIVERED_BUDGET: usize = 4 << 20;
@@ -230,7 +230,7 @@ pub struct Replica {
     /// What this node withholds for now.
     speech: Speech,
     disk: VecDeque<Then>,
-    /// When each origin's last message was delivered here, for the origins of the last minute.
+    /// When each sender's last message was delivered here, for the senders of the last minute.
     lately: BTreeMap<NodeId, Instant>,
     seek_at: Instant,
     /// The voter to ask to become a voter.
@@ -268,7 +268,7 @@ impl Replica {
         let (speech, kept) = Speech::new(me, &remembered);
         let (kept_ordered, kept_causal): (Vec<Message>, Vec<Message>) =
             kept.into_iter().partition(|message| message.id.channel == Channel::Ordered);
-        let own = kept_ordered.iter().filter(|message| message.id.origin == me).map(|message| message.id.sequence).max();
+        let own = kept_ordered.iter().filter(|message| message.id.sender == me).map(|message| message.id.sequence).max();
         let last = own.max(speech.last_ordered()).max(ordered.get(&me).copied()).unwrap_or(0);
         let answered = answered(&remembered, &decided, &kept_ordered);
         let mut asking = Asking::default();
@@ -368,8 +368,8 @@ impl Replica {
         let founding = self.founding.filter(|_| !self.joining)?;
         let mut hasher = blake3::Hasher::new();
         hasher.update(founding.id.as_bytes()).update(&self.forks.last.hash.0).update(&self.forks.last.slot.to_be_bytes());
-        for (origin, last) in self.causal.delivered() {
-            hasher.update(origin.0.as_bytes()).update(&last.to_be_bytes());
+        for (sender, last) in self.causal.delivered() {
+            hasher.update(sender.0.as_bytes()).update(&last.to_be_bytes());
         }
         Some(first_eight(&hasher.finalize()))
     }
@@ -564,7 +564,7 @@ impl Replica {
         self.say_again(world, out);
         while let Some((changes, places)) = self.delivery.next(&self.causal, world.now.wall) {
             let slot = self.delivery.slot();
-            for place in places.iter().filter(|place| place.id.origin == self.me) {
+            for place in places.iter().filter(|place| place.id.sender == self.me) {
                 self.names.on_ordered(place.id.sequence);
                 out.extend(
                     place.order.filter(|_| slot == self.ordered.last_accepted_early()).map(|order| Effect::Ordered(place.id, order)),
@@ -610,19 +610,19 @@ fn answered(remembered: &Remembered, decided: &VecDeque<(u64, Batch)>, own: &[Me
 }
 
 /// What the causal channel remembers. The disk does not keep the channel's newest messages. Instead, this takes the
-/// last message of each origin, except those that another one of them names. That works as well, but the list may be
+/// last message of each sender, except those that another one of them names. That works as well, but the list may be
 /// longer.
 fn causal_memory(owner: &Owner, remembered: &Remembered, pending: Vec<Message>) -> causal::CausalMemory {
     let named: BTreeSet<MessageId> = remembered.causal.iter().flat_map(|message| message.frontier.newest.iter().copied()).collect();
     let mut newest: BTreeSet<MessageId> = remembered.causal.iter().map(|message| message.id).filter(|id| !named.contains(id)).collect();
-    for origin in owner.before.keys().chain([&owner.node]) {
-        let said = pending.iter().map(|message| message.id).filter(|id| id.origin == *origin && owner.said(*id));
+    for sender in owner.before.keys().chain([&owner.node]) {
+        let said = pending.iter().map(|message| message.id).filter(|id| id.sender == *sender && owner.said(*id));
         if let Some(own) = said.max() {
-            newest.retain(|id| id.origin != *origin);
+            newest.retain(|id| id.sender != *sender);
             newest.insert(own);
         }
     }
-    let delivered = remembered.causal.iter().map(|message| (message.id.origin, message.id.sequence)).collect();
+    let delivered = remembered.causal.iter().map(|message| (message.id.sender, message.id.sequence)).collect();
     causal::CausalMemory { delivered, pending, newest, slot: remembered.slot }
 }
 

@@ -50,14 +50,14 @@ pub enum Ask {
     Versions(Known),
     /// Asks for a page of history. Answered by [`HistoryAnswer::Update`].
     UpdateMe(UpdateMe),
-    /// The sender, a learner, has everything up to that slot and asks to become a voter. Answered by
+    /// The caller, a learner, has everything up to that slot and asks to become a voter. Answered by
     /// [`HistoryAnswer::Taken`].
     #[serde(rename = "seat")]
     Promote(u64),
     /// Asks a voter which messages it has, to seal that epoch. Answered by [`HistoryAnswer::Holdings`].
     #[serde(rename = "settle")]
     Seal(u64),
-    /// The sender's link of a slot, to find where the two nodes differ. Answered by [`HistoryAnswer::Link`].
+    /// The caller's link of a slot, to find where the two nodes differ. Answered by [`HistoryAnswer::Link`].
     Link(Link),
 }
 
@@ -76,9 +76,9 @@ pub struct News {
 pub struct Known {
     /// The last slot decided there.
     pub slot: u64,
-    /// The last delivered causal message of each origin, or only of the origins that sent something lately.
-    pub origins: BTreeMap<NodeId, u64>,
-    /// Whether `origins` names every origin.
+    /// The last delivered causal message of each sender, or only of the senders that sent something lately.
+    pub senders: BTreeMap<NodeId, u64>,
+    /// Whether `senders` names every sender.
     pub full: bool,
     /// In an answer: what the answering node has seen of the asking one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -108,8 +108,8 @@ pub struct Traces {
 pub struct UpdateMe {
     /// The last slot that the asking node knows. It wants the later ones.
     pub slot: u64,
-    /// Origins of which it wants later messages, each with the last number that it has.
-    pub origins: BTreeMap<NodeId, u64>,
+    /// Senders of which it wants later messages, each with the last number that it has.
+    pub senders: BTreeMap<NodeId, u64>,
     /// The index at the answering node where the page begins; 0 for the first thing that the asking node lacks.
     pub from: u64,
 }
@@ -132,7 +132,7 @@ pub enum Piece {
     Message(Message),
     /// A decided slot.
     Slot(u64, Batch),
-    /// Decided slots of outcomes that the sender no longer has.
+    /// Decided slots of outcomes that the answering node no longer has.
     Hole {
         /// The first of them.
         first: u64,
@@ -148,7 +148,7 @@ pub struct Holdings {
     pub epoch: u64,
     /// The last slot decided there.
     pub slot: u64,
-    /// The last delivered causal message of each origin.
+    /// The last delivered causal message of each sender.
     pub delivered: BTreeMap<NodeId, u64>,
     /// Causal messages that it has stored and not delivered.
     pub kept: Vec<MessageId>,
@@ -186,18 +186,18 @@ pub enum HistoryAnswer {
 pub struct Head {
     /// The history.
     pub founding: Founding,
-    /// Whether nothing is decided or delivered in it, as far as the sender knows.
+    /// Whether nothing is decided or delivered in it, as far as that node knows.
     pub young: bool,
     /// Whether no node but its founder has ever voted in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lone: bool,
-    /// Whether the sender knows that it holds no message of a user.
+    /// Whether that node knows that it holds no message of a user.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mute: bool,
-    /// Whether the history may be young or mute, but the sender has not asked a majority yet.
+    /// Whether the history may be young or mute, but that node has not asked a majority yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unsure: bool,
-    /// Whether the sender sees a majority of its voters, so that the history can go on.
+    /// Whether that node sees a majority of its voters, so that the history can go on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub active: bool,
 }

@@ -102,7 +102,7 @@ impl PageBuilder<'_> {
         if let Some(order) = place.order {
             return if order.slot > self.slot { self.add_slots(order.slot) } else { Ok(true) };
         }
-        if request.origins.get(&place.id.origin).is_none_or(|last| place.id.sequence <= *last) {
+        if request.senders.get(&place.id.sender).is_none_or(|last| place.id.sequence <= *last) {
             return Ok(true);
         }
         if self.is_full() {
@@ -123,8 +123,8 @@ impl PageBuilder<'_> {
 /// The index of the first thing that the asking node lacks.
 fn first_index(request: &UpdateMe, store: &dyn HistoryStore) -> Result<u64, StoreError> {
     let mut first = store.first_index_after(request.slot)?;
-    for (origin, last) in &request.origins {
-        let id = MessageId { origin: *origin, channel: Channel::Causal, sequence: last.saturating_add(1) };
+    for (sender, last) in &request.senders {
+        let id = MessageId { sender: *sender, channel: Channel::Causal, sequence: last.saturating_add(1) };
         if let Some(place) = store.place(id)? {
             first = first.min(place.index);
         }
@@ -176,7 +176,7 @@ mod tests {
         store.apply(HistoryChange::Decide(1, Batch::of(vec![Entry::Epoch(epoch.clone())]), epoch));
         let said = Message { frontier: Frontier { slot: 1, ..Frontier::default() }, ..message(1, Channel::Causal, 1, &[]) };
         store.apply(HistoryChange::Deliver(Place { id: said.id, index: 1, order: None, delivered: WallTime(0) }, said.clone()));
-        let request = UpdateMe { slot: 0, origins: BTreeMap::from([(node(1), 0)]), from: 0 };
+        let request = UpdateMe { slot: 0, senders: BTreeMap::from([(node(1), 0)]), from: 0 };
         let page = page(&request, &store).expect("it can be read");
         assert!(matches!(&page.pieces[..], [Piece::Slot(1, _), Piece::Message(last)] if *last == said), "{page:?}");
     }
@@ -194,7 +194,7 @@ mod tests {
 
     /// The page after that slot: each slot by its number, and each hole by its ends.
     fn outline(store: &MemoryHistory, slot: u64) -> (Vec<String>, bool) {
-        let Update { pieces, next } = page(&UpdateMe { slot, origins: BTreeMap::new(), from: 0 }, store).expect("it can be read");
+        let Update { pieces, next } = page(&UpdateMe { slot, senders: BTreeMap::new(), from: 0 }, store).expect("it can be read");
         let name = |piece: &Piece| match piece {
             Piece::Slot(slot, _) => slot.to_string(),
             Piece::Hole { first, last } => format!("{first}-{last}"),

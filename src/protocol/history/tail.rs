@@ -191,7 +191,7 @@ mod tests {
     }
 
     fn outcomes(period: u64, name: u64, verdict: Verdict) -> Outcomes {
-        Outcomes { period, list: vec![Outcome { request: request(name), origin: node(1), verdict }] }
+        Outcomes { period, list: vec![Outcome { request: request(name), requester: node(1), verdict }] }
     }
 
     fn refusal(period: u64, name: u64) -> Outcomes {

@@ -52,7 +52,7 @@ impl Write {
 pub struct Written {
     /// The blob.
     pub blob: BlobId,
-    /// The version made. Its origin is a history if the write was ordered.
+    /// The version made. Its writer is a history if the write was ordered.
     pub version: VersionId,
     /// Its payload; `None` unless a blob or an object was written.
     pub payload: Option<Payload>,

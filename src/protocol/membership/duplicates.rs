@@ -103,11 +103,11 @@ mod tests {
         NodeId::from_public_key(&[n; 32])
     }
 
-    /// A delete by `origin` that had seen `seen`.
-    fn record(origin: u8, stamp: u64, seen: &[(u8, u64)]) -> Record {
-        let clock: VectorClock = seen.iter().map(|(n, stamp)| (id(*n), Stamp(*stamp))).chain([(id(origin), Stamp(stamp))]).collect();
+    /// A delete by `writer` that had seen `seen`.
+    fn record(writer: u8, stamp: u64, seen: &[(u8, u64)]) -> Record {
+        let clock: VectorClock = seen.iter().map(|(n, stamp)| (id(*n), Stamp(*stamp))).chain([(id(writer), Stamp(stamp))]).collect();
         let mut record = Record::default();
-        record.insert(Version::new(Stamp(stamp), id(origin), Content::Tombstone, clock));
+        record.insert(Version::new(Stamp(stamp), id(writer), Content::Tombstone, clock));
         record
     }
 

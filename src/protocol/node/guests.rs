@@ -50,15 +50,15 @@ impl<S: Store> Node<S> {
         }
         let may = may_write(signer, blob) || is_planted(Bug::OwnerUnchecked);
         // A version that does not cover another one may still win over it, unless that is of a later timeline.
-        let may_replace = |held: &Version| version.dominates(held) || !held.origin.succeeds(version.origin);
-        let is_fresh = |seal: &Seal| !ours.versions().iter().any(|held| may_replace(held) && seal.is_older_than(version.origin, held));
+        let may_replace = |held: &Version| version.dominates(held) || !held.writer.succeeds(version.writer);
+        let is_fresh = |seal: &Seal| !ours.versions().iter().any(|held| may_replace(held) && seal.is_older_than(version.writer, held));
         let is_sealed =
-            || version.seal.as_ref().is_some_and(|seal| is_fresh(seal) && self.seal_holds(seal, version.origin, blob, &version.content));
+            || version.seal.as_ref().is_some_and(|seal| is_fresh(seal) && self.seal_holds(seal, version.writer, blob, &version.content));
         let is_entitled =
-            if version.origin.is_history() { signer.may_vote() && (may || is_sealed() || is_planted(Bug::SealUnchecked)) } else { may };
+            if version.writer.is_history() { signer.may_vote() && (may || is_sealed() || is_planted(Bug::SealUnchecked)) } else { may };
         let is_genuine = is_entitled && (signer.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked));
         self.charge(now, from, signer.keys().map(|_| allowance::SIGNATURE).sum::<std::time::Duration>() * (1 + u32::from(!may)));
-        if !may && !version.origin.is_history() {
+        if !may && !version.writer.is_history() {
             self.misbehaved(from, Misbehaviour::Malformed, format!("blob {blob} was written by a node of the wrong owner"), out);
         }
         is_genuine
@@ -72,7 +72,7 @@ impl<S: Store> Node<S> {
 
     /// What counts of a request that an untrusted node submits; `None` if it may not submit it.
     pub(super) fn genuine_request(&mut self, now: Now, from: NodeId, mut request: WriteRequest, out: &mut Outbox) -> Option<WriteRequest> {
-        let history = self.history_origin()?;
+        let history = self.history_writer_id()?;
         if self.debt(now, from) >= allowance::REFUSAL_THRESHOLD {
             return None;
         }
@@ -97,7 +97,7 @@ impl<S: Store> Node<S> {
         let Some(version) = outcome.verdict.version() else { return Ok(()) };
         // If the disk cannot be read, the next write fails too and stops the core.
         let ours = self.records.record(self.records.key(outcome.request.blob)).map_err(drop)?;
-        let is_of_this_history = Some(version.origin) == self.history_origin();
+        let is_of_this_history = Some(version.writer) == self.history_writer_id();
         let counts = ours.covers(version) || is_of_this_history && self.is_genuine(now, from, outcome.request.blob, &ours, version, out);
         if counts { Ok(()) } else { Err(()) }
     }

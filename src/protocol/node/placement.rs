@@ -180,8 +180,8 @@ impl<S: Store> Node<S> {
         let here = self.records.holds(missing.hash)?;
         let may_ask = !here && !self.leaving && self.membership.live_count() > 0;
         if may_ask
-            && let Some(origin) = self.records.origin_of(&missing)?
-            && self.want_for_reader(now, call, missing, origin)
+            && let Some(writer) = self.records.writer_of(&missing)?
+            && self.want_for_reader(now, call, missing, writer)
         {
             return Ok(());
         }
@@ -190,11 +190,11 @@ impl<S: Store> Node<S> {
     }
 
     /// Returns false if too many readers wait.
-    fn want_for_reader(&mut self, now: Now, call: ClientCall, missing: Missing, origin: NodeId) -> bool {
+    fn want_for_reader(&mut self, now: Now, call: ClientCall, missing: Missing, writer: NodeId) -> bool {
         let Some(holders) = self.likely_holders(missing.hash, missing.size) else {
-            return self.transfers.want(missing, &[origin], Some(call), now.instant);
+            return self.transfers.want(missing, &[writer], Some(call), now.instant);
         };
-        let candidates: Vec<NodeId> = holders.into_iter().chain([origin]).rev().collect();
+        let candidates: Vec<NodeId> = holders.into_iter().chain([writer]).rev().collect();
         self.transfers.want_as_cache(missing, &candidates, call, now.instant)
     }
 
@@ -242,8 +242,8 @@ impl<S: Store> Node<S> {
             if !self.transfers.wants(missing.hash)
                 && !self.placement.is_beyond_share(&self.membership, self.records.store(), missing.key, 0)
             {
-                let origin = self.records.origin_of(&missing)?;
-                self.transfers.want(missing, origin.as_slice(), None, now.instant);
+                let writer = self.records.writer_of(&missing)?;
+                self.transfers.want(missing, writer.as_slice(), None, now.instant);
             }
         }
         Ok(())
@@ -274,7 +274,7 @@ impl<S: Store> Node<S> {
                 }
                 // The version was covered meanwhile, so this node does not need these bytes. Clients that wait for a
                 // transfer under way may still have them.
-                Choice::Holder(_) if self.records.origin_of(&missing)?.is_none() => {
+                Choice::Holder(_) if self.records.writer_of(&missing)?.is_none() => {
                     if self.transfers.is_coming(hash) {
                         self.transfers.pause(hash, now.instant);
                     } else {
@@ -367,8 +367,8 @@ impl<S: Store> Node<S> {
                     continue;
                 }
                 let missing = Missing { hash: payload.hash, size: payload.size, key: *key };
-                // The sender is asked first. If it does not have the bytes yet, the origin is asked next.
-                self.transfers.want(missing, &[version.origin, from], None, now.instant);
+                // The peer is asked first. If it does not have the bytes yet, the writer is asked next.
+                self.transfers.want(missing, &[version.writer, from], None, now.instant);
             }
         }
         Ok(())

@@ -196,7 +196,7 @@ impl<S: Store> Node<S> {
         let is_behind = !is_urgent && self.records.store().is_behind();
         let has_room =
             if via == Via::CatchUp { self.records.store().has_room_for_log() } else { self.records.has_room_on_disk(entries.len()) };
-        let (room, has_room, history) = (self.records.room(), has_room && !is_behind, self.history_origin());
+        let (room, has_room, history) = (self.records.room(), has_room && !is_behind, self.history_writer_id());
         // A list must show the state after one slot. So it begins again if versions come before their slots, and
         // steady writes would starve it.
         let waits_for_log = via != Via::CatchUp && self.history.is_complete() && self.writes.is_listing(now.instant);
@@ -224,7 +224,7 @@ impl<S: Store> Node<S> {
             if self.is_evidence(id) && self.is_outwritten(now, &before, &versions) {
                 return Ok(vec![]);
             }
-            let is_early = versions.versions().iter().any(|version| Some(version.origin) == history && !before.covers(version));
+            let is_early = versions.versions().iter().any(|version| Some(version.writer) == history && !before.covers(version));
             if is_early && !is_planted(Bug::ListAhead) {
                 if waits_for_log {
                     continue;

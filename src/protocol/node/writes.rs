@@ -47,9 +47,9 @@ impl<S: Store> Node<S> {
         history.is_only_voter() && history.is_complete() && !history.abstains() && !history.is_superseded()
     }
 
-    /// The origin of the versions that this node's history decides.
-    pub fn history_origin(&self) -> Option<NodeId> {
-        self.history.founding().map(|founding| founding.origin(self.network()))
+    /// The writer of the versions that this node's history decides.
+    pub fn history_writer_id(&self) -> Option<NodeId> {
+        self.history.founding().map(|founding| founding.writer_id(self.network()))
     }
 
     /// The request of a client that waits for an ordered write, for the simulator's checks.
@@ -197,12 +197,12 @@ impl<S: Store> Node<S> {
                 let Some(record) = merged(&before, Record::from(vec![version.clone()]), true) else { continue };
                 let state = self.records.put(key, &before, record.clone(), persist.id, is_own);
                 self.on_merged(now, key.blob, &before, &record, out);
-                changed.insert(key, (outcome.origin, before, RecordChange { key, record, state }));
+                changed.insert(key, (outcome.requester, before, RecordChange { key, record, state }));
             }
         }
-        for (origin, before, change) in changed.into_values() {
-            if origin != self.id() {
-                self.want_payloads(now, origin, &[(change.key, before, change.record.clone())], Via::Given)?;
+        for (requester, before, change) in changed.into_values() {
+            if requester != self.id() {
+                self.want_payloads(now, requester, &[(change.key, before, change.record.clone())], Via::Given)?;
             }
             persist.records.push(change);
         }

@@ -194,7 +194,7 @@ mod tests {
 
     fn write(n: u8) -> (Written, RecordKey, Ack) {
         let blob = BlobId(uuid::Uuid::from_u128(u128::from(n)));
-        let version = VersionId { stamp: crate::model::stamp::Stamp(u64::from(n)), origin: node(0) };
+        let version = VersionId { stamp: crate::model::stamp::Stamp(u64::from(n)), writer: node(0) };
         let written = Written { blob, version, payload: None, replaced: false, is_repeat: false, copies: 1 };
         (written, RecordKey { hash: KeyHash(u64::from(n)), blob }, Ack { id: blob, version })
     }

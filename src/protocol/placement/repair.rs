@@ -204,7 +204,7 @@ impl Placement {
             self.next_fetch = self.next_fetch.min(cx.now.instant + LONGEST_TURN);
         }
         holders.shuffle(cx.rng);
-        let candidates: Vec<NodeId> = cx.records.origin_of(payload)?.into_iter().chain(holders).collect();
+        let candidates: Vec<NodeId> = cx.records.writer_of(payload)?.into_iter().chain(holders).collect();
         let Some(rate) = rate else {
             cx.transfers.want(payload.clone(), &candidates, None, cx.now.instant);
             return Ok(());

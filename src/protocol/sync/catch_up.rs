@@ -145,7 +145,7 @@ impl CatchUp {
             let ours = records.record(key)?;
             // Plain versions of other blobs are outside every guarantee, and a guest could make them impossible to merge.
             let is_object = entry.id.is_of_key() && entry.id.owner() == Some(OwnerId::FOUNDER);
-            let is_dropped = |version: &crate::Version| (is_object || version.origin.is_history()) && !ours.covers(version);
+            let is_dropped = |version: &crate::Version| (is_object || version.writer.is_history()) && !ours.covers(version);
             if seen.contains(&key.hash) && entry.versions.versions().iter().any(is_dropped) {
                 self.differing.push_back(key.hash);
             }

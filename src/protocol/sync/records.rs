@@ -166,11 +166,11 @@ impl<S: Store> Records<S> {
         self.store.holds(hash)
     }
 
-    /// The origin of a live version that names the payload; `None` if none names it any more.
-    pub(crate) fn origin_of(&self, missing: &Missing) -> Result<Option<NodeId>, StoreError> {
+    /// The writer of a live version that names the payload; `None` if none names it any more.
+    pub(crate) fn writer_of(&self, missing: &Missing) -> Result<Option<NodeId>, StoreError> {
         let record = self.record(missing.key)?;
         let naming = |version: &&Version| version.content.payload().is_some_and(|payload| payload.hash == missing.hash);
-        Ok(record.versions().iter().find(naming).map(|version| version.origin))
+        Ok(record.versions().iter().find(naming).map(|version| version.writer))
     }
 
     /// Whether the payload is here durably, and is not cache.

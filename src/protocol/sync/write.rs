@@ -47,19 +47,19 @@ pub(crate) fn new_content(
     Ok(Ok(content))
 }
 
-/// The version by which `origin` writes that content over the record `before`.
+/// The version by which `writer` writes that content over the record `before`.
 pub(crate) fn new_version(
     hybrid_clock: &mut HybridClock,
     now: Now,
     content: Content,
     before: &Record,
-    origin: NodeId,
+    writer: NodeId,
 ) -> Result<Version, Rejection> {
     let mut clock = before.join();
     if is_planted(Bug::WinnerCoveredAlone) {
         clock = before.winner().map(|winner| winner.clock.clone()).unwrap_or_default();
     }
-    let floor = if is_planted(if origin.is_history() { Bug::StampOfClock } else { Bug::StampOfTheTime }) {
+    let floor = if is_planted(if writer.is_history() { Bug::StampOfClock } else { Bug::StampOfTheTime }) {
         Stamp::default()
     } else {
         clock.greatest()
@@ -68,8 +68,8 @@ pub(crate) fn new_version(
     if stamp >= Stamp::END {
         return Err(Rejection::StampsExhausted);
     }
-    clock.include(origin, stamp);
-    let mut version = Version::new(stamp, origin, content, clock);
+    clock.include(writer, stamp);
+    let mut version = Version::new(stamp, writer, content, clock);
     version.compare_seconds(before.versions());
     let incarnation = |version: &Version| version.content.bucket().map(|settings| settings.incarnation);
     if let Some(changed) = before.winner().filter(|winner| incarnation(winner).is_some() && incarnation(winner) == incarnation(&version)) {

@@ -42,12 +42,12 @@ fn number(hash: ContentHash) -> u64 {
 fn bereft() -> MemoryStore {
     let key = |n| RecordKey { hash: KeyHash(n), blob: BlobId(uuid::Uuid::from_u128(n.into())) };
     let store = MemoryStore::with_missing((0..MISSING).map(|n| Missing { hash: hash(n), size: 1, key: key(n) }).collect());
-    let (origin, stamp) = (member(2).id, Stamp(1));
+    let (writer, stamp) = (member(2).id, Stamp(1));
     for n in 0..MISSING {
         let payload =
             Payload { hash: hash(n), sha256: Sha256Digest([0; 32]), size: 1, media_type: "text/plain".into(), kind: Default::default() };
-        let clock = VectorClock::from_iter([(origin, stamp)]);
-        let version = Version::new(stamp, origin, Content::Payload(payload), clock);
+        let clock = VectorClock::from_iter([(writer, stamp)]);
+        let version = Version::new(stamp, writer, Content::Payload(payload), clock);
         store.put(key(n), StateHash(n), Record::from(vec![version]));
     }
     store

@@ -22,10 +22,10 @@ const RECORDS: u64 = if cfg!(debug_assertions) { 50_000 } else { 1_000_000 };
 
 /// A deleted blob: the smallest record, and one that asks for no payload.
 fn record(stamp: u64) -> Record {
-    let (origin, stamp) = (NodeId::from_public_key(&[9; 32]), Stamp(stamp));
+    let (writer, stamp) = (NodeId::from_public_key(&[9; 32]), Stamp(stamp));
     let mut clock = VectorClock::default();
-    clock.include(origin, stamp);
-    Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])
+    clock.include(writer, stamp);
+    Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])
 }
 
 /// Puts records of those numbers into a store, last written at that stamp.

@@ -32,8 +32,9 @@ pub struct WriteRequest {
     /// Its name, and the blob.
     pub id: RequestId,
     /// The node that has the client and the bytes.
-    pub origin: NodeId,
-    /// The origin's period. The request is valid in that period and the next one.
+    #[serde(rename = "sender")]
+    pub requester: NodeId,
+    /// The requester's period. The request is valid in that period and the next one.
     pub period: u64,
     /// The new content of the blob.
     pub content: Content,
@@ -43,11 +44,11 @@ pub struct WriteRequest {
     /// The settings of the blob's bucket, if they must be live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BlobId>,
-    /// The origin's versions of the blob and of these settings that this history did not write. Gossip may not have
+    /// The requester's versions of the blob and of these settings that this history did not write. Gossip may not have
     /// brought them to the coordinator yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<RecordEntry>,
-    /// The origin's signature, where a guest may vote.
+    /// The requester's signature, where a guest may vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seal: Option<Seal>,
     /// The change, if it is an edit. The content is a tombstone then, and has no meaning.

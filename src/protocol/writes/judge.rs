@@ -43,7 +43,7 @@ const MAX_OUTCOMES: usize = 4;
 
 /// The state of the blobs as of the next outcome.
 struct Judge {
-    /// The origin of this history's versions.
+    /// The writer of this history's versions.
     history: NodeId,
     /// The newest versions that are not in the records yet.
     unmerged: BTreeMap<BlobId, Version>,
@@ -64,7 +64,7 @@ pub(super) fn next_slot(
     unmerged.iter().for_each(|outcomes| queue.on_decided(outcomes));
     let unapplied = cx.history.decided() - cx.history.applied();
     let is_held_back = cx.history.is_only_voter() && unapplied >= MAX_UNAPPLIED;
-    let Some(history) = cx.history_origin().filter(|_| !is_held_back) else { return Ok(None) };
+    let Some(history) = cx.history_writer_id().filter(|_| !is_held_back) else { return Ok(None) };
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
     let mut judge = Judge { history, unmerged, settings: None, is_majority_full, archived: vec![] };
@@ -86,13 +86,13 @@ pub(super) fn next_slot(
             void.push(request.id);
             continue;
         };
-        let outcome = Outcome { request: request.id, origin: request.origin, verdict };
+        let outcome = Outcome { request: request.id, requester: request.requester, verdict };
         for outcome in judge.archived.drain(..).chain([outcome]) {
             bytes += outcome.weight();
             slot.list.push(outcome);
         }
     }
-    // An origin learns from the new period that its request has expired.
+    // A requester learns from the new period that its request has expired.
     let is_needed = queue.wants_slot(cx.history.decided()) || !void.is_empty() && slot.period > cx.history.tail().period();
     void.into_iter().for_each(|id| queue.remove(id));
     Ok((is_needed || !slot.list.is_empty()).then_some(slot))
@@ -119,7 +119,7 @@ impl Judge {
             return Ok(Some(decided.verdict.clone()));
         }
         let before = self.latest(request, request.id.blob, cx.records.record(cx.records.key(request.id.blob))?);
-        if before.versions().iter().any(|version| version.origin.succeeds(self.history)) && !is_planted(Bug::TimelineUnfenced) {
+        if before.versions().iter().any(|version| version.writer.succeeds(self.history)) && !is_planted(Bug::TimelineUnfenced) {
             // The network was recovered, and this node is about to hear of it.
             return Ok(None);
         }
@@ -140,8 +140,11 @@ impl Judge {
         let replaced = before.is_live();
         let written = |version| Verdict::Written { version: Box::new(version), replaced };
         let verdict = own.map(written).or_else(|| Some(Verdict::Repeated { version: made.values().next()?.id(), replaced }));
-        let outcome =
-            |(blob, version)| Outcome { request: RequestId { blob, ..request.id }, origin: request.origin, verdict: written(version) };
+        let outcome = |(blob, version)| Outcome {
+            request: RequestId { blob, ..request.id },
+            requester: request.requester,
+            verdict: written(version),
+        };
         self.archived.extend(made.into_iter().map(outcome));
         Ok(verdict)
     }

@@ -1,4 +1,4 @@
-//! Pins keep the bytes of an ordered write on two disks, the origin's and a second node's, from before the write is
+//! Pins keep the bytes of an ordered write on two disks, the requester's and a second node's, from before the write is
 //! requested until the log has decided it.
 //!
 //! 1. A pin ends by the log, never by a timer, because a batch that one voter accepted can be decided hours later. It
@@ -271,7 +271,7 @@ impl Pins {
         let (now, period, length) = (cx.now.instant, cx.history.tail().period(), cx.history.tail().retention().period);
         let is_over = |(_, hash): &Key, held: &mut Held| {
             let has_expired = held.history != history || held.period + 2 <= period;
-            // The origin renews the pin of a long transfer with its next call.
+            // The requester renews the pin of a long transfer with its next call.
             has_expired && !self.fetching.contains(hash) || is_planted(Bug::PinByTimer) && now.since(held.since) >= length
         };
         self.changes.extend(self.held.extract_if(.., is_over).map(|((request, hash), _)| PinChange::Remove(hash, request)));

@@ -1,7 +1,7 @@
 //! Holds the requests for ordered writes in memory until they are decided, and forwards them to the coordinator.
 //!
-//! 1. The origin repeats a request every second. A voter forgets one that is no longer repeated.
-//! 2. A voter passes on only what came from the origin itself, so no request circulates. It keeps a copy, because it
+//! 1. The requester repeats a request every second. A voter forgets one that is no longer repeated.
+//! 2. A voter passes on only what came from the requester itself, so no request circulates. It keeps a copy, because it
 //!    becomes the coordinator if the present one stays silent.
 //! 3. The requests of other nodes are limited in number and size, and a guest gets a share of that.
 
@@ -130,8 +130,8 @@ impl Queue {
             room = (room.0.min(MAX_OF_GUEST.0.saturating_sub(count)), room.1.min(MAX_OF_GUEST.1.saturating_sub(bytes)));
         }
         for request in submission.requests {
-            let (is_direct, weight) = (request.origin == from, request.weight());
-            // An origin sees every outcome of its request's period by itself.
+            let (is_direct, weight) = (request.requester == from, request.weight());
+            // A requester sees every outcome of its request's period by itself.
             let is_decided = cx.history.tail().outcome_of(request.id).is_some_and(|decided| decided.period >= request.period);
             let known = self.numbers.get(&request.id).and_then(|number| Some((*number, self.waiting.get_mut(number)?)));
             if let Some((number, queued)) = known.filter(|(_, queued)| queued.request.period >= request.period && !queued.is_bare) {

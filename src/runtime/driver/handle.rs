@@ -222,10 +222,10 @@ impl Handle {
         Ok(counts)
     }
 
-    /// The nodes at which placement may have put a payload, then its origin; `None` if this node is to keep everything.
-    pub async fn likely_holders(&self, hash: ContentHash, size: u64, origin: NodeId) -> Result<Option<Vec<Member>>, Stopped> {
+    /// The nodes at which placement may have put a payload, then its writer; `None` if this node is to keep everything.
+    pub async fn likely_holders(&self, hash: ContentHash, size: u64, writer: NodeId) -> Result<Option<Vec<Member>>, Stopped> {
         self.look(move |node, _| {
-            let ids = node.likely_holders(hash, size)?.into_iter().chain(node.membership().is_live(origin).then_some(origin));
+            let ids = node.likely_holders(hash, size)?.into_iter().chain(node.membership().is_live(writer).then_some(writer));
             Some(ids.filter_map(|id| node.membership().member(id).cloned()).collect())
         })
         .await

@@ -237,9 +237,9 @@ mod tests {
         let mut upload = blobs.store.upload();
         upload.write(Bytes::copy_from_slice(bytes)).await.unwrap();
         let stored = upload.finish().await.unwrap();
-        let (stamp, origin) = (Stamp(1), NodeId::from_public_key(&[1; 32]));
+        let (stamp, node) = (Stamp(1), NodeId::from_public_key(&[1; 32]));
         let content = Content::Payload(payload(stored.hash, stored.size));
-        let version = Version::new(stamp, origin, content, VectorClock::from_iter([(origin, stamp)]));
+        let version = Version::new(stamp, node, content, VectorClock::from_iter([(node, stamp)]));
         let key = blobs.store.key(BlobId(Uuid::from_u128(1)));
         let change = RecordChange { key, record: Record::from(vec![version]), state: StateHash(0) };
         let (reply, durable) = tokio::sync::oneshot::channel();

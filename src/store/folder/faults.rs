@@ -128,7 +128,7 @@ mod tests {
     }
 
     fn message(sequence: u64) -> Message {
-        let id = MessageId { origin: node(1), channel: Channel::Causal, sequence };
+        let id = MessageId { sender: node(1), channel: Channel::Causal, sequence };
         Message { id, frontier: Frontier::default(), media_type: "text/plain".into(), body: Body::of(vec![b'a'; 300]), sent: WallTime(7) }
     }
 

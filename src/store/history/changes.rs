@@ -73,7 +73,7 @@ pub(crate) fn remove_all(transaction: &WriteTransaction) -> Result<(), Error> {
 pub(crate) struct Changing {
     id: Uuid,
     state: HistoryState,
-    /// The sequence delivered last of each origin and channel, if this commit changed it.
+    /// The sequence delivered last of each sender and channel, if this commit changed it.
     last: BTreeMap<(NodeId, Channel), u64>,
     /// The slot decided or delivered last.
     at: Option<Slot>,
@@ -99,8 +99,8 @@ impl Changing {
 
     /// Writes the remaining rows, after the last change.
     pub(crate) fn close(&mut self, rows: &mut Changes) -> Result<(), Error> {
-        for ((origin, channel), sequence) in std::mem::take(&mut self.last) {
-            rows.insert(tables::LAST, &rows::line(self.id, origin, channel), sequence);
+        for ((sender, channel), sequence) in std::mem::take(&mut self.last) {
+            rows.insert(tables::LAST, &rows::line(self.id, sender, channel), sequence);
         }
         rows.insert(tables::HISTORIES, self.id.as_bytes(), tables::to_json(&[], &self.state)?.as_slice());
         Ok(())
@@ -238,12 +238,12 @@ impl Changing {
         rows.range(table, &rows::at(self.id, after + 1)..=&rows::at(self.id, last))?.map(|row| Ok(*row?.0.value())).collect()
     }
 
-    /// Delivers a message, which must be the next one of its origin and channel.
+    /// Delivers a message, which must be the next one of its sender and channel.
     fn deliver(&mut self, rows: &mut Changes, place: &Place, message: &Message) -> Result<(), Error> {
-        let MessageId { origin, channel, sequence } = message.id;
-        let last = match self.last.insert((origin, channel), sequence) {
+        let MessageId { sender, channel, sequence } = message.id;
+        let last = match self.last.insert((sender, channel), sequence) {
             Some(last) => last,
-            None => rows.get(tables::LAST, &rows::line(self.id, origin, channel))?.map_or(0, |row| row.value()),
+            None => rows.get(tables::LAST, &rows::line(self.id, sender, channel))?.map_or(0, |row| row.value()),
         };
         if place.index != self.state.index + 1 || place.id != message.id || !message.follows(last) {
             return Err(damaged("a message was delivered out of order"));

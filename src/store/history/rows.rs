@@ -5,7 +5,7 @@
 //! - A *slot* is a position in the Paxos log. It holds a batch of ordered messages, or the [`outcomes`] of writes.
 //! - A message's *delivery index* is its position in this node's delivery order.
 //! - An ordered message's *number* is its position in the total order, which is the same on all nodes.
-//! - A message's *origin* is the node that accepted it from a client. Its *frontier* lists its causal dependencies.
+//! - A message's *sender* is the node that accepted it from a client. Its *frontier* lists its causal dependencies.
 //!
 //! | table | rest of the key | value |
 //! |---|---|---|
@@ -17,14 +17,14 @@
 //! | [`tables::PLACES`] | delivery index | delivery time, slot, number, and the message or a reference to it |
 //! | [`tables::INDEXES`] | message id | delivery index |
 //! | [`tables::FIRSTS`] | slot | delivery index of its first message |
-//! | [`tables::LAST`] | origin and channel | sequence number of the last delivered message |
+//! | [`tables::LAST`] | sender and channel | sequence number of the last delivered message |
 //!
 //! A causal message is stored in its row of `PLACES`, with slot and number 0. An ordered message is stored in its row
 //! of `SLOTS`. Its row of `PLACES` has only the message's id and its position within the slot's batch. A message is
 //! encoded as follows, with sizes in bytes:
 //!
 //! ```text
-//! message  origin (16), channel (1), sequence, slot of the frontier, ids in the frontier, media type,
+//! message  sender (16), channel (1), sequence, slot of the frontier, ids in the frontier, media type,
 //!          kind of body (1), body, time
 //! ```
 //!
@@ -108,13 +108,13 @@ pub(super) fn number_of(key: &[u8; 24]) -> u64 {
     u64::from_be_bytes(tables::halves::<16, 8>(key).1)
 }
 
-/// The key of an origin's channel.
-pub(crate) fn line(history: Uuid, origin: NodeId, channel: Channel) -> [u8; 33] {
+/// The key of a sender's channel.
+pub(crate) fn line(history: Uuid, sender: NodeId, channel: Channel) -> [u8; 33] {
     let channel = if channel == Channel::Causal { CAUSAL } else { ORDERED };
-    tables::join(&tables::join::<32>(history.as_bytes(), origin.0.as_bytes()), &[channel])
+    tables::join(&tables::join::<32>(history.as_bytes(), sender.0.as_bytes()), &[channel])
 }
 
-/// The origin and channel of a key.
+/// The sender and channel of a key.
 pub(super) fn line_of(key: &[u8; 33]) -> Result<(NodeId, Channel), Error> {
     let mut rest = Rest(key);
     rest.array::<16>()?;
@@ -123,7 +123,7 @@ pub(super) fn line_of(key: &[u8; 33]) -> Result<(NodeId, Channel), Error> {
 
 /// The key of a message's name.
 pub(crate) fn name(history: Uuid, id: MessageId) -> [u8; 41] {
-    tables::join(&line(history, id.origin, id.channel), &id.sequence.to_be_bytes())
+    tables::join(&line(history, id.sender, id.channel), &id.sequence.to_be_bytes())
 }
 
 /// The least and the greatest key that a history can have in a table.
@@ -240,23 +240,23 @@ pub(super) fn place_of(index: u64, row: &[u8]) -> Result<(Place, Standing<Messag
 }
 
 fn write_name(bytes: &mut Vec<u8>, id: MessageId) {
-    bytes.extend_from_slice(id.origin.0.as_bytes());
+    bytes.extend_from_slice(id.sender.0.as_bytes());
     bytes.push(if id.channel == Channel::Causal { CAUSAL } else { ORDERED });
     write_number(bytes, id.sequence);
 }
 
 fn read_line(rest: &mut Rest<'_>) -> Result<(NodeId, Channel), Error> {
-    let origin = rest.node()?;
+    let sender = rest.node()?;
     match rest.array()? {
-        [CAUSAL] => Ok((origin, Channel::Causal)),
-        [ORDERED] => Ok((origin, Channel::Ordered)),
+        [CAUSAL] => Ok((sender, Channel::Causal)),
+        [ORDERED] => Ok((sender, Channel::Ordered)),
         [_] => Err(damaged("a stored message has an unknown channel")),
     }
 }
 
 fn read_name(rest: &mut Rest<'_>) -> Result<MessageId, Error> {
-    let (origin, channel) = read_line(rest)?;
-    Ok(MessageId { origin, channel, sequence: rest.number()? })
+    let (sender, channel) = read_line(rest)?;
+    Ok(MessageId { sender, channel, sequence: rest.number()? })
 }
 
 /// The row of a message that is kept.

@@ -16,8 +16,8 @@ use super::*;
 use crate::fixture::{Fixture, blob, content, node, options, persist, start, write as written};
 use crate::view::Memtables;
 
-/// So few origins that random steps often meet.
-const ORIGINS: u8 = 3;
+/// So few senders that random steps often meet.
+const SENDERS: u8 = 3;
 
 impl History {
     /// How the history began; `None` before the node belongs to any.
@@ -30,22 +30,22 @@ fn founding(n: u8) -> Founding {
     Founding { id: Uuid::from_u128(u128::from(n)), founder: node(n), others: [None; 2], descent: None, began_empty: false }
 }
 
-fn id(origin: u8, channel: Channel, sequence: u64) -> MessageId {
-    MessageId { origin: node(origin), channel, sequence }
+fn id(sender: u8, channel: Channel, sequence: u64) -> MessageId {
+    MessageId { sender: node(sender), channel, sequence }
 }
 
 fn message(id: MessageId, word: u8) -> Message {
     let body = if word == 0 { Body::of(vec![0xff, 0]) } else { Body::of(vec![b'a'; usize::from(word)]) };
-    let newest = BTreeSet::from([MessageId { origin: node(9), channel: Channel::Causal, sequence: 4 }]);
+    let newest = BTreeSet::from([MessageId { sender: node(9), channel: Channel::Causal, sequence: 4 }]);
     Message { id, frontier: Frontier { slot: 2, newest }, media_type: "text/plain".into(), body, sent: WallTime(7) }
 }
 
-fn causal(origin: u8, sequence: u64) -> Message {
-    message(id(origin, Channel::Causal, sequence), 5)
+fn causal(sender: u8, sequence: u64) -> Message {
+    message(id(sender, Channel::Causal, sequence), 5)
 }
 
-fn ordered(origin: u8, sequence: u64) -> Message {
-    message(id(origin, Channel::Ordered, sequence), 5)
+fn ordered(sender: u8, sequence: u64) -> Message {
+    message(id(sender, Channel::Ordered, sequence), 5)
 }
 
 fn batch(messages: impl IntoIterator<Item = Message>) -> Batch {
@@ -68,7 +68,7 @@ async fn change(fixture: &Fixture, history: Vec<HistoryChange>) {
 #[derive(Debug, Clone)]
 enum Step {
     Keep {
-        origin: u8,
+        sender: u8,
         channel: Channel,
         sequence: u64,
         word: u8,
@@ -82,7 +82,7 @@ enum Step {
         round: u64,
         messages: Vec<(u8, u64, u8)>,
     },
-    /// Decides messages of those origins. Each is the next undecided one of its origin, or repeats an earlier one.
+    /// Decides messages of those senders. Each is the next undecided one of its sender, or repeats an earlier one.
     Decide {
         messages: Vec<(u8, bool, u8)>,
         epoch: bool,
@@ -98,7 +98,7 @@ enum Step {
     Lack(u64),
     CaughtUp(u64),
     DeliverCausal {
-        origin: u8,
+        sender: u8,
         word: u8,
     },
     DeliverSlot,
@@ -112,17 +112,17 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let origin = || 1..=ORIGINS;
+    let sender = || 1..=SENDERS;
     let channel = prop_oneof![Just(Channel::Causal), Just(Channel::Ordered)];
     let step = prop_oneof![
-        4 => (origin(), channel, 1..5u64, 0..3u8).prop_map(|(origin, channel, sequence, word)| Step::Keep { origin, channel, sequence, word }),
-        2 => (origin(), 1..5u64).prop_map(|(origin, sequence)| Step::Withhold(origin, sequence)),
+        4 => (sender(), channel, 1..5u64, 0..3u8).prop_map(|(sender, channel, sequence, word)| Step::Keep { sender, channel, sequence, word }),
+        2 => (sender(), 1..5u64).prop_map(|(sender, sequence)| Step::Withhold(sender, sequence)),
         1 => Just(Step::Release),
-        2 => (origin(), 1..5u64).prop_map(|(origin, sequence)| Step::Forget(origin, sequence)),
+        2 => (sender(), 1..5u64).prop_map(|(sender, sequence)| Step::Forget(sender, sequence)),
         1 => (0..9u64).prop_map(Step::Promise),
-        3 => (0..3u64, 0..9u64, prop::collection::vec((origin(), 1..5u64, 0..3u8), 0..3))
+        3 => (0..3u64, 0..9u64, prop::collection::vec((sender(), 1..5u64, 0..3u8), 0..3))
             .prop_map(|(ahead, round, messages)| Step::Accept { ahead, round, messages }),
-        4 => (prop::collection::vec((origin(), any::<bool>(), 0..3u8), 0..4), any::<bool>())
+        4 => (prop::collection::vec((sender(), any::<bool>(), 0..3u8), 0..4), any::<bool>())
             .prop_map(|(messages, epoch)| Step::Decide { messages, epoch }),
         3 => Just(Step::DecideAccepted),
         2 => (0..3u64, 0..3usize).prop_map(|(ahead, count)| Step::AcceptOutcomes(ahead, count)),
@@ -131,7 +131,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..9u64).prop_map(Step::Cut),
         1 => (0..4u64).prop_map(Step::Lack),
         1 => (0..4u64).prop_map(Step::CaughtUp),
-        4 => (origin(), 0..3u8).prop_map(|(origin, word)| Step::DeliverCausal { origin, word }),
+        4 => (sender(), 0..3u8).prop_map(|(sender, word)| Step::DeliverCausal { sender, word }),
         5 => Just(Step::DeliverSlot),
         1 => (1..4u8).prop_map(Step::Join),
         4 => any::<bool>().prop_map(Step::End),
@@ -142,10 +142,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..60)
 }
 
-/// The sequence that an origin's next ordered message would have in the order.
-fn next_ordered(model: &MemoryHistory, origin: u8) -> u64 {
+/// The sequence that a sender's next ordered message would have in the order.
+fn next_ordered(model: &MemoryHistory, sender: u8) -> u64 {
     let slots = model.slots(1, usize::MAX).unwrap();
-    let decided = slots.iter().flat_map(|(_, batch)| batch.messages()).filter(|message| message.id.origin == node(origin));
+    let decided = slots.iter().flat_map(|(_, batch)| batch.messages()).filter(|message| message.id.sender == node(sender));
     decided.map(|message| message.id.sequence).max().unwrap_or(0) + 1
 }
 
@@ -160,24 +160,24 @@ fn changes(model: &mut MemoryHistory, step: &Step) -> Vec<HistoryChange> {
 fn changes_after(model: &MemoryHistory, step: &Step) -> Vec<HistoryChange> {
     let before = model.remembered().unwrap();
     match step {
-        Step::Keep { origin, channel, sequence, word } => vec![HistoryChange::Keep(message(id(*origin, *channel, *sequence), *word))],
-        Step::Withhold(origin, sequence) => vec![HistoryChange::Withhold(id(*origin, Channel::Ordered, *sequence))],
+        Step::Keep { sender, channel, sequence, word } => vec![HistoryChange::Keep(message(id(*sender, *channel, *sequence), *word))],
+        Step::Withhold(sender, sequence) => vec![HistoryChange::Withhold(id(*sender, Channel::Ordered, *sequence))],
         Step::Release => vec![HistoryChange::Release],
-        Step::Forget(origin, sequence) => vec![HistoryChange::Forget(id(*origin, Channel::Ordered, *sequence))],
+        Step::Forget(sender, sequence) => vec![HistoryChange::Forget(id(*sender, Channel::Ordered, *sequence))],
         Step::Promise(round) => vec![HistoryChange::Promise(Ballot { round: *round, node: node(1) })],
         Step::Accept { ahead, round, messages } => {
-            let messages = messages.iter().map(|(origin, sequence, word)| message(id(*origin, Channel::Ordered, *sequence), *word));
+            let messages = messages.iter().map(|(sender, sequence, word)| message(id(*sender, Channel::Ordered, *sequence), *word));
             let ballot = Ballot { round: *round, node: node(2) };
             vec![HistoryChange::Accept(before.decided + 1 + ahead, Accepted { ballot, batch: batch(messages) })]
         }
         Step::Decide { messages, epoch: changes } => {
             let mut next = BTreeMap::new();
             let mut entries = Vec::new();
-            for (origin, again, word) in messages {
-                let next = next.entry(*origin).or_insert_with(|| next_ordered(model, *origin));
+            for (sender, again, word) in messages {
+                let next = next.entry(*sender).or_insert_with(|| next_ordered(model, *sender));
                 let sequence = if *again && *next > 1 { *next - 1 } else { *next };
                 *next = (*next).max(sequence + 1);
-                entries.push(Entry::Message(message(id(*origin, Channel::Ordered, sequence), *word)));
+                entries.push(Entry::Message(message(id(*sender, Channel::Ordered, sequence), *word)));
             }
             let mut epoch = before.epoch.unwrap_or_else(epoch);
             if *changes {
@@ -190,8 +190,8 @@ fn changes_after(model: &MemoryHistory, step: &Step) -> Vec<HistoryChange> {
             let Some(accepted) = before.accepted.get(&(before.decided + 1)) else { return vec![] };
             let mut next = BTreeMap::new();
             let without_gaps = accepted.batch.messages().all(|message| {
-                let origin = (1..=ORIGINS).find(|origin| node(*origin) == message.id.origin).unwrap();
-                let next = next.entry(origin).or_insert_with(|| next_ordered(model, origin));
+                let sender = (1..=SENDERS).find(|sender| node(*sender) == message.id.sender).unwrap();
+                let next = next.entry(sender).or_insert_with(|| next_ordered(model, sender));
                 let before = *next;
                 *next = before.max(message.id.sequence + 1);
                 message.id.sequence <= before
@@ -212,16 +212,16 @@ fn changes_after(model: &MemoryHistory, step: &Step) -> Vec<HistoryChange> {
         Step::Cut(slot) => vec![HistoryChange::Cut(*slot)],
         Step::Lack(slot) => vec![HistoryChange::Lack(*slot)],
         Step::CaughtUp(slot) => vec![HistoryChange::CaughtUp(*slot)],
-        Step::DeliverCausal { origin, word } => {
-            let last = before.causal.iter().find(|message| message.id.origin == node(*origin)).map_or(0, |message| message.id.sequence);
-            vec![deliver(before.index + 1, None, message(id(*origin, Channel::Causal, last + 1), *word))]
+        Step::DeliverCausal { sender, word } => {
+            let last = before.causal.iter().find(|message| message.id.sender == node(*sender)).map_or(0, |message| message.id.sequence);
+            vec![deliver(before.index + 1, None, message(id(*sender, Channel::Causal, last + 1), *word))]
         }
         Step::DeliverSlot => {
             let (mut index, mut number, mut last) = (before.index, before.number, before.ordered);
             let Some((slot, batch)) = model.slots(before.slot + 1, 1).unwrap().pop() else { return vec![] };
             let mut changes = Vec::new();
             for message in batch.messages() {
-                let last = last.entry(message.id.origin).or_default();
+                let last = last.entry(message.id.sender).or_default();
                 if message.id.sequence > *last {
                     (index, number, *last) = (index + 1, number + 1, message.id.sequence);
                     changes.push(deliver(index, Some(Order { slot, number }), message.clone()));
@@ -252,8 +252,8 @@ fn check(history: Option<History>, model: &MemoryHistory) {
         assert_eq!(history.ballot(slot).unwrap(), model.ballot(slot).unwrap().filter(|_| is_here));
         assert_eq!(history.first_index_after(slot).unwrap(), model.first_index_after(slot).unwrap());
     }
-    for origin in 1..=ORIGINS {
-        for name in (1..9).flat_map(|sequence| [id(origin, Channel::Causal, sequence), id(origin, Channel::Ordered, sequence)]) {
+    for sender in 1..=SENDERS {
+        for name in (1..9).flat_map(|sequence| [id(sender, Channel::Causal, sequence), id(sender, Channel::Ordered, sequence)]) {
             // A message that is decided and not delivered yet is known too.
             let decided = || slots.iter().flat_map(|(_, batch)| batch.messages()).find(|message| message.id == name).cloned();
             let known = model.message(name).unwrap().or_else(decided);

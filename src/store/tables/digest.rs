@@ -120,7 +120,7 @@ mod tests {
         let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: true };
         let history = vec![HistoryChange::Join(founding), HistoryChange::Skip(7)];
         fixture.store.persist(Persist { history, ..Persist::default() }).await.await.unwrap().unwrap();
-        let new = |origin, content| write(&Record::default(), origin, 5, content);
+        let new = |writer, content| write(&Record::default(), writer, 5, content);
         // The name has the same further word twice, as far as the index keeps it.
         let mut conflict = new(2, content(b"here", Some(&"a ".repeat(50))));
         conflict.merge(&new(1, content(b"absent", None)));

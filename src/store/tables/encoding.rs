@@ -3,15 +3,15 @@
 //! A record is the metadata of one blob. It holds the *live* versions, those that no later write has replaced. The
 //! *winner* is the version that reads return. The *state hash* is a hash of all live versions.
 //!
-//! Each version has a *stamp* (a hybrid logical clock timestamp), an *origin* (the node that wrote it) and a vector
+//! Each version has a *stamp* (a hybrid logical clock timestamp), a *writer* (the node that wrote it) and a vector
 //! *clock*.
 //!
 //! ```text
 //! row      state hash (8), then the live versions, the winner first
-//! version  stamp (8), origin (16), flags (1), clock, content;
+//! version  stamp (8), writer (16), flags (1), clock, content;
 //!          if it has optional fields, a byte that says which, and then those
 //! clock    count of entries, then node (16) and stamp (8) of each;
-//!          the origin's own entry is omitted if it equals the stamp, as in every version that a node writes
+//!          the writer's own entry is omitted if it equals the stamp, as in every version that a node writes
 //! content  nothing for a tombstone;
 //!          for a blob: payload, flags (1), optional file name, optional time of expiry;
 //!          for an object: payload, then the object as JSON;
@@ -43,7 +43,7 @@ const BLOB: u8 = 1;
 const OBJECT: u8 = 2;
 const MARKER: u8 = 3;
 const BUCKET: u8 = 4;
-/// The clock's entry of the origin is not the stamp, or there is none.
+/// The clock's entry of the writer is not the stamp, or there is none.
 const ODD_CLOCK: u8 = 8;
 const SHARES_SECOND: u8 = 16;
 const HAS_OPTIONAL_FIELDS: u8 = 32;
@@ -87,18 +87,18 @@ pub(crate) fn state_of(row: &[u8]) -> Result<u64, Error> {
 }
 
 pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
-    let Version { stamp, origin, content, clock, shares_second, archive, seal, coordinator, signature, more } = version;
-    let usual = clock.iter().any(|entry| entry == (*origin, *stamp));
+    let Version { stamp, writer, content, clock, shares_second, archive, seal, coordinator, signature, more } = version;
+    let usual = clock.iter().any(|entry| entry == (*writer, *stamp));
     let optional = flag(ARCHIVE, archive.is_some())
         | flag(SEAL, seal.is_some())
         | flag(COORDINATOR, coordinator.is_some())
         | flag(SIGNATURE, signature.is_some())
         | flag(MORE, !more.is_empty());
     bytes.extend_from_slice(&stamp.0.to_be_bytes());
-    bytes.extend_from_slice(origin.0.as_bytes());
+    bytes.extend_from_slice(writer.0.as_bytes());
     bytes.push(kind_of(content) | flag(ODD_CLOCK, !usual) | flag(SHARES_SECOND, *shares_second) | flag(HAS_OPTIONAL_FIELDS, optional != 0));
     write_number(bytes, clock.iter().len() as u64 - u64::from(usual));
-    for (node, stamp) in clock.iter().filter(|(node, _)| !usual || node != origin) {
+    for (node, stamp) in clock.iter().filter(|(node, _)| !usual || node != writer) {
         bytes.extend_from_slice(node.0.as_bytes());
         bytes.extend_from_slice(&stamp.0.to_be_bytes());
     }
@@ -244,11 +244,11 @@ impl<'row> Rest<'row> {
 
     pub(crate) fn version(&mut self) -> Result<Version, Error> {
         let stamp = self.stamp()?;
-        let origin = self.node()?;
+        let writer = self.node()?;
         let flags = self.flags(KIND | ODD_CLOCK | SHARES_SECOND | HAS_OPTIONAL_FIELDS)?;
         let mut clock = VectorClock::default();
         if flags & ODD_CLOCK == 0 {
-            clock.include(origin, stamp);
+            clock.include(writer, stamp);
         }
         for _ in 0..self.number()? {
             clock.include(self.node()?, self.stamp()?);
@@ -264,7 +264,7 @@ impl<'row> Rest<'row> {
         let optional = if flags & HAS_OPTIONAL_FIELDS == 0 { 0 } else { self.flags(ARCHIVE | SEAL | COORDINATOR | SIGNATURE | MORE)? };
         Ok(Version {
             stamp,
-            origin,
+            writer,
             content,
             clock,
             shares_second: flags & SHARES_SECOND != 0,
@@ -343,21 +343,21 @@ mod tests {
     fn version() -> impl Strategy<Value = Version> {
         let clock = prop::collection::btree_map(node(), any::<u64>().prop_map(Stamp), 0..5);
         let more = prop::collection::btree_map(".{0,9}", ".{0,40}", 0..3);
-        (any::<u64>(), node(), content(), clock, any::<[bool; 6]>(), more).prop_map(|(stamp, origin, content, clock, flags, more)| {
+        (any::<u64>(), node(), content(), clock, any::<[bool; 6]>(), more).prop_map(|(stamp, writer, content, clock, flags, more)| {
             let [usual, shares_second, is_archived, is_sealed, is_ordered, is_signed] = flags;
-            let mut clock: VectorClock = clock.into_iter().filter(|(node, _)| !usual || *node != origin).collect();
+            let mut clock: VectorClock = clock.into_iter().filter(|(node, _)| !usual || *node != writer).collect();
             if usual {
-                clock.include(origin, Stamp(stamp));
+                clock.include(writer, Stamp(stamp));
             }
             let signature = Signature([7; 64]);
             Version {
                 shares_second,
-                archive: is_archived.then_some(ArchiveLink::Of { key: BlobId(origin.0), stamp: Stamp(stamp) }),
-                seal: is_sealed.then(|| Box::new(Seal { writer: origin, period: stamp, made: WallTime(stamp), signature })),
-                coordinator: is_ordered.then_some(origin),
+                archive: is_archived.then_some(ArchiveLink::Of { key: BlobId(writer.0), stamp: Stamp(stamp) }),
+                seal: is_sealed.then(|| Box::new(Seal { writer, period: stamp, made: WallTime(stamp), signature })),
+                coordinator: is_ordered.then_some(writer),
                 signature: is_signed.then(|| Box::new(signature)),
                 more,
-                ..Version::new(Stamp(stamp), origin, content, clock)
+                ..Version::new(Stamp(stamp), writer, content, clock)
             }
         })
     }
@@ -410,8 +410,8 @@ mod tests {
 
     #[test]
     fn a_tombstone_takes_34_bytes() {
-        let (origin, stamp) = (NodeId(Uuid::from_u128(1)), Stamp(5));
-        let clock = VectorClock::from_iter([(origin, stamp)]);
-        assert_eq!(row(1, &Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])).len(), 34);
+        let (writer, stamp) = (NodeId(Uuid::from_u128(1)), Stamp(5));
+        let clock = VectorClock::from_iter([(writer, stamp)]);
+        assert_eq!(row(1, &Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])).len(), 34);
     }
 }

@@ -653,7 +653,7 @@ mod tests {
     enum Step {
         /// A node writes a version of blob `at`. `bytes` 0 means a tombstone. `apart`: the node had seen no other
         /// version.
-        Hear { at: u128, origin: u8, bytes: u8, apart: bool },
+        Hear { at: u128, writer: u8, bytes: u8, apart: bool },
         /// Bytes arrive.
         Arrive(u8),
         /// The copy of these bytes is found damaged, if there is one.
@@ -665,7 +665,7 @@ mod tests {
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let hear = (0..2u128, 1..4u8, 0..5u8, any::<bool>());
         let step = prop_oneof![
-            3 => hear.prop_map(|(at, origin, bytes, apart)| Step::Hear { at, origin, bytes, apart }),
+            3 => hear.prop_map(|(at, writer, bytes, apart)| Step::Hear { at, writer, bytes, apart }),
             2 => (1..5u8).prop_map(Step::Arrive),
             1 => (1..5u8).prop_map(Step::Damage),
             1 => Just(Step::Commit),
@@ -691,12 +691,12 @@ mod tests {
         }
     }
 
-    fn hear(heard: &mut Heard, batch: &mut Batch<'_>, at: u128, origin: u8, bytes: u8, apart: bool) {
+    fn hear(heard: &mut Heard, batch: &mut Batch<'_>, at: u128, writer: u8, bytes: u8, apart: bool) {
         let old = heard.records.entry(at).or_default();
         let stamp = u64::try_from(heard.versions.len()).unwrap() + 1;
         let seen = if apart { Record::default() } else { old.clone() };
         let content = if bytes == 0 { Content::Tombstone } else { content(&[bytes], Some("name")) };
-        let written = write(&seen, origin, stamp, content);
+        let written = write(&seen, writer, stamp, content);
         let version = written.versions().iter().find(|version| version.stamp.0 == stamp).unwrap().clone();
         old.insert(version.clone());
         heard.versions.push((at, version));
@@ -802,7 +802,7 @@ mod tests {
                     }
                     for step in commit {
                         match *step {
-                            Step::Hear { at, origin, bytes, apart } => hear(&mut heard, &mut batch, at, origin, bytes, apart),
+                            Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
                             Step::Arrive(bytes) => batch.payload(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes]))).unwrap(),
                             Step::Damage(_) | Step::Commit => (),
                         }

@@ -88,7 +88,7 @@ fn a_write_that_the_others_would_not_take_is_refused() {
         (0..17_468_u128).map(|n| (Uuid::from_u128(n).to_string(), json!(format!("{:016x}", 1)))).collect();
     let stamp = format!("{:016x}", 2);
     clock.insert(STRANGER.id.to_string(), json!(stamp));
-    let version = json!({"stamp": stamp, "origin": STRANGER.id, "content": "tombstone", "clock": clock});
+    let version = json!({"stamp": stamp, "writer": STRANGER.id, "content": "tombstone", "clock": clock});
     assert_eq!(say(&network.nodes[0], "rumors", &json!({"records": [{"id": blob, "versions": [version]}]})), 200);
     let put = |node: &Node| node.put(&format!("/blobs/{blob}"), b"anew");
     eventually("both know it", || network.nodes.iter().all(|node| node.get(&format!("/blobs/{blob}")).status == 410));

@@ -126,10 +126,10 @@ fn versions_tell_the_winner_its_siblings_and_why() {
     assert_eq!((&told["id"], &told["winner"]), (&GUID.into(), &version.into()));
     assert!(!told["reason"].as_str().unwrap().is_empty());
     let [only] = &told["versions"].as_array().unwrap()[..] else { panic!("{told}") };
-    for field in ["version", "clock", "stamp", "origin", "deleted", "size", "etag", "media_type", "file_name"] {
+    for field in ["version", "clock", "stamp", "writer", "deleted", "size", "etag", "media_type", "file_name"] {
         assert!(only.get(field).is_some(), "{field} in {only}");
     }
-    assert_eq!((&only["version"], &only["stamp"], &only["origin"]), (&version.into(), &stamp.into(), &origin.into()));
+    assert_eq!((&only["version"], &only["stamp"], &only["writer"]), (&version.into(), &stamp.into(), &origin.into()));
     assert_eq!(only["clock"], serde_json::json!({ origin: stamp }));
     assert_eq!((&only["deleted"], &only["size"], &only["etag"]), (&false.into(), &3.into(), &etag(b"one").into()));
     assert_eq!((&only["media_type"], &only["file_name"]), (&"image/png".into(), &"a.png".into()));

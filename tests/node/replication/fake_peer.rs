@@ -90,7 +90,7 @@ fn envelope(sender: NodeId, body: &Value) -> Value {
 fn record(origin: NodeId, hash: ContentHash, size: usize) -> Value {
     let content =
         json!({"payload": {"hash": hash, "sha256": "00".repeat(32), "size": size, "media_type": "text/plain", "kind": {"blob": {}}}});
-    json!({"id": BLOB, "versions": [{"stamp": STAMP, "origin": origin, "content": content, "clock": {origin.to_string(): STAMP}}]})
+    json!({"id": BLOB, "versions": [{"stamp": STAMP, "writer": origin, "content": content, "clock": {origin.to_string(): STAMP}}]})
 }
 
 fn member(voice: &Voice, url: &str) -> Value {

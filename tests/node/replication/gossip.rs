@@ -62,11 +62,11 @@ fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser()
     let reason = at_a["reason"].as_str().unwrap();
     for version in at_a["versions"].as_array().unwrap() {
         assert!(version["clock"].as_object().is_some_and(|clock| clock.len() == 1));
-        for told in ["stamp", "origin"] {
+        for told in ["stamp", "writer"] {
             assert!(reason.contains(version[told].as_str().unwrap()), "{told} in {reason}");
         }
     }
-    let loser = at_a["versions"].as_array().unwrap().iter().find(|version| version["origin"] == a.id()).unwrap();
+    let loser = at_a["versions"].as_array().unwrap().iter().find(|version| version["writer"] == a.id()).unwrap();
     let loser_path = format!("{path}?version={}", loser["version"].as_str().unwrap());
     for node in [&a, &b] {
         eventually("the winner is served", || node.get(path).body == b"from b");

@@ -59,9 +59,9 @@ fn blob(number: u32) -> BlobId {
 }
 
 fn record(number: u32) -> Record {
-    let origin = NodeId::from_public_key(&[7; 32]);
+    let writer = NodeId::from_public_key(&[7; 32]);
     let stamp = Stamp(1_700_000_000_000 << 16 | u64::from(number));
     let mut clock = VectorClock::default();
-    clock.include(origin, stamp);
-    Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])
+    clock.include(writer, stamp);
+    Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])
 }

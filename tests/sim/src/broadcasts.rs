@@ -2,7 +2,7 @@
 //!
 //! A round is one call between two nodes, including its response. Rounds are counted as follows:
 //!
-//! 1. The node that accepts a message from a client has it in round 0. If a sender got the message in round r, the
+//! 1. The node that accepts a message from a client has it in round 0. If a caller got the message in round r, the
 //!    receiver gets it in round r + 1. A node that learns the message's id first, and must request the message, gets it
 //!    at least one round after the id.
 //! 2. Catching up on a page of history costs three rounds: one to detect the gap, one to ask how far the peer's log
@@ -110,7 +110,7 @@ impl Broadcasts {
         let Some(said) = self.asked.remove(&call).filter(|_| id.channel == Channel::Causal) else { return };
         let followed = self.followed.entry(id).or_default();
         followed.said = said;
-        followed.at(id.origin).message = Some(0);
+        followed.at(id.sender).message = Some(0);
     }
 
     /// A call arrived.
@@ -180,9 +180,9 @@ impl Broadcasts {
         self.followed.values().map(lacks).sum()
     }
 
-    /// The rounds in which nodes other than the origin got a message, and the rounds in which they delivered it.
+    /// The rounds in which nodes other than the sender got a message, and the rounds in which they delivered it.
     pub fn rounds(&self) -> (Vec<u64>, Vec<u64>) {
-        let others = || self.followed.iter().flat_map(|(id, followed)| followed.nodes.iter().filter(|(node, _)| **node != id.origin));
+        let others = || self.followed.iter().flat_map(|(id, followed)| followed.nodes.iter().filter(|(node, _)| **node != id.sender));
         (others().filter_map(|(_, heard)| heard.message).collect(), others().filter_map(|(_, heard)| heard.delivered).collect())
     }
 

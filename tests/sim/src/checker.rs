@@ -161,7 +161,7 @@ impl Checker {
             // A version that was lost in a power cut may be made again, exactly alike, by a writer that had seen less.
             let lost = |made: &Made| made.version == *version && !made.durable && writing.is_some();
             let anew = self.made(blob, version.id()).is_some_and(lost) || !self.is_known(blob, version);
-            if version.origin.0 == own && !held && anew {
+            if version.writer.0 == own && !held && anew {
                 self.on_made(host, blob, version, writing);
             }
             if cause.is_recovering && !self.is_known(blob, version) {
@@ -180,7 +180,7 @@ impl Checker {
         for (n, version) in record.versions().iter().enumerate() {
             let covered = record.versions().iter().any(|other| self.covers_there(blob, other, version));
             self.require(!covered, || format!("n{host} keeps version {} of {blob}, which another there covers", version.id()));
-            let rank = |version: &Version| (version.origin.timeline(), version.id());
+            let rank = |version: &Version| (version.writer.timeline(), version.id());
             let ordered = n == 0
                 || rank(&record.versions()[n - 1]) > rank(version)
                 || record.versions()[n - 1].id() == version.id() && self.memory.has_twin(blob, version.id());
@@ -194,7 +194,7 @@ impl Checker {
             self.fail(format!("n{host} made version {id} of {blob} though nobody asked it to"));
             return;
         };
-        self.check_key(host, version.origin);
+        self.check_key(host, version.writer);
         self.require(writing.allowed, || format!("n{host} wrote {id} of {blob} against its precondition"));
         let said = writing.content.as_ref().is_none_or(|content| *content == version.content);
         self.require(said, || format!("version {id} of {blob} does not say what its client said"));
@@ -254,7 +254,7 @@ impl Checker {
         let Some(versions) = self.made.get_mut(&change.key.blob) else { return };
         for version in change.record.versions() {
             let twin = self.memory.has_twin(change.key.blob, version.id());
-            if let Some(made) = versions.get_mut(&version.id()).filter(|made| made.host == host || twin || version.origin.is_history()) {
+            if let Some(made) = versions.get_mut(&version.id()).filter(|made| made.host == host || twin || version.writer.is_history()) {
                 made.durable = true;
             }
             self.memory.on_durable(change.key.blob, version.id());

@@ -1,10 +1,10 @@
 //! Checks the broadcast properties of the message history, by observing all nodes from outside.
 //!
-//! 1. **No creation.** Every delivered message was sent, with the same content, by a client of its origin node.
+//! 1. **No creation.** Every delivered message was sent, with the same content, by a client of its sender.
 //! 2. **No duplication.** A node delivers each message once and under one id, even across restarts. It assigns delivery
 //!    indexes in order, each once.
-//! 3. **Causal order.** Every node delivers a message after everything that its origin had delivered before sending it,
-//!    and after the origin's earlier messages on the same channel. An ordered message counts as delivered once its
+//! 3. **Causal order.** Every node delivers a message after everything that its sender had delivered before sending it,
+//!    and after the sender's earlier messages on the same channel. An ordered message counts as delivered once its
 //!    client has been told so.
 //! 4. **Total order.** A slot and number identify the same message on every node, and in the response to the client.
 //! 5. **Validity and uniform agreement.** After all faults have healed, every node delivers every message that any node
@@ -40,7 +40,7 @@ struct Told {
     index: u64,
     number: u64,
     last: BTreeMap<(Channel, NodeId), u64>,
-    /// The last ordered body of each origin, numbered as they were said.
+    /// The last ordered body of each sender, numbered as they were said.
     latest: BTreeMap<NodeId, u64>,
     bodies: BTreeSet<Vec<u8>>,
 }
@@ -49,15 +49,15 @@ impl Told {
     fn take(&mut self, place: Place, message: &Message) {
         self.index = place.index;
         self.number = place.order.map_or(self.number, |order| order.number);
-        self.last.insert((place.id.channel, place.id.origin), place.id.sequence);
+        self.last.insert((place.id.channel, place.id.sender), place.id.sequence);
         self.bodies.insert(message.body.bytes().to_vec());
         if place.order.is_some() {
-            self.latest.insert(place.id.origin, number(&message.body));
+            self.latest.insert(place.id.sender, number(&message.body));
         }
     }
 
     fn has(&self, id: MessageId) -> bool {
-        self.last.get(&(id.channel, id.origin)).is_some_and(|last| id.sequence <= *last)
+        self.last.get(&(id.channel, id.sender)).is_some_and(|last| id.sequence <= *last)
     }
 }
 
@@ -177,8 +177,8 @@ impl Chronicle {
     }
 
     /// Whether a client of that node sent this body, under its present key or an earlier one.
-    fn was_said(&self, origin: NodeId, body: &[u8]) -> bool {
-        let keys = std::iter::successors(Some(origin), |key| self.before.get(key).copied());
+    fn was_said(&self, sender: NodeId, body: &[u8]) -> bool {
+        let keys = std::iter::successors(Some(sender), |key| self.before.get(key).copied());
         keys.into_iter().any(|key| self.said.get(&key).is_some_and(|said| said.contains(body)))
     }
 
@@ -202,22 +202,22 @@ impl Chronicle {
     fn check_delivery(&mut self, host: usize, founding: Founding, place: Place, message: &Message) -> Result<(), String> {
         let id = place.id;
         let fail = |what: &str| Err(format!("n{host} delivers {id} {what}"));
-        if !self.was_said(id.origin, message.body.bytes()) {
-            return fail("which its origin never said");
+        if !self.was_said(id.sender, message.body.bytes()) {
+            return fail("which its sender never said");
         }
         let told = self.told.entry((host, founding)).or_default();
         if place.index != told.index + 1 {
             return fail(&format!("as number {} after {}", place.index, told.index));
         }
-        let last = told.last.get(&(id.channel, id.origin)).map_or(0, |last| *last);
+        let last = told.last.get(&(id.channel, id.sender)).map_or(0, |last| *last);
         if !message.follows(last) {
-            return fail(&format!("after that origin's number {last}"));
+            return fail(&format!("after that sender's number {last}"));
         }
         if let Some(before) = message.frontier.newest.iter().find(|before| !told.has(**before)) {
             return fail(&format!("before {before}"));
         }
         let is_single = !self.doubled.contains(message.body.bytes());
-        if let Some(latest) = told.latest.get(&id.origin).filter(|latest| is_single && number(&message.body) < **latest) {
+        if let Some(latest) = told.latest.get(&id.sender).filter(|latest| is_single && number(&message.body) < **latest) {
             return fail(&format!("after message {latest}, which was said later"));
         }
         let behind = self.behind.get(message.body.bytes()).filter(|(history, number)| *history == founding && *number > told.number);

@@ -36,7 +36,7 @@ struct Memory {
 
 impl Memory {
     fn has(&self, id: MessageId) -> bool {
-        self.kept.contains(&id) || self.delivered.get(&id.origin).is_some_and(|last| id.sequence <= *last)
+        self.kept.contains(&id) || self.delivered.get(&id.sender).is_some_and(|last| id.sequence <= *last)
     }
 }
 
@@ -170,7 +170,7 @@ impl Quorums {
             epoch: remembered.epoch.map_or(1, |epoch| epoch.number),
             decided: remembered.decided,
             kept: remembered.kept.iter().map(|message| message.id).filter(causal).collect(),
-            delivered: remembered.causal.iter().map(|message| (message.id.origin, message.id.sequence)).collect(),
+            delivered: remembered.causal.iter().map(|message| (message.id.sender, message.id.sequence)).collect(),
         };
         self.nodes.insert(node, memory);
     }
@@ -225,7 +225,7 @@ impl Quorums {
             }
             HistoryChange::Deliver(place, message) if place.order.is_none() => {
                 memory.kept.remove(&place.id);
-                memory.delivered.insert(message.id.origin, message.id.sequence);
+                memory.delivered.insert(message.id.sender, message.id.sequence);
                 history.on_delivered(place.id)
             }
             HistoryChange::Promise(ballot) => {

@@ -165,7 +165,7 @@ impl Transcript {
 
     fn message(&self, id: MessageId) -> String {
         let channel = if id.channel == Channel::Causal { "causal" } else { "ordered" };
-        format!("{channel} message {} of {}", id.sequence, self.node(id.origin))
+        format!("{channel} message {} of {}", id.sequence, self.node(id.sender))
     }
 
     fn entries(&self, entries: &[RecordEntry]) -> String {
@@ -188,9 +188,9 @@ impl Transcript {
         format!("{}({content})", self.version_id(version.id()))
     }
 
-    /// A version, by its origin and the last digits of its stamp that matter to a reader.
+    /// A version, by its writer and the last digits of its stamp that matter to a reader.
     pub(crate) fn version_id(&self, id: VersionId) -> String {
-        format!("{}.{}@{}", id.stamp.wall().0 % 10_000_000, id.stamp.0 & 0xffff, self.node(id.origin))
+        format!("{}.{}@{}", id.stamp.wall().0 % 10_000_000, id.stamp.0 & 0xffff, self.node(id.writer))
     }
 
     pub(crate) fn members(&self, members: &[Member]) -> String {
@@ -278,7 +278,7 @@ fn history_answer(answer: &HistoryAnswer) -> String {
             Vote::Taken => "taken".into(),
         },
         HistoryAnswer::Taken(_) => "taken".into(),
-        HistoryAnswer::Versions(known) => format!("slot {}, {} origins", known.slot, known.origins.len()),
+        HistoryAnswer::Versions(known) => format!("slot {}, {} senders", known.slot, known.senders.len()),
         HistoryAnswer::Update(update) => format!("{} pieces", update.pieces.len()),
         HistoryAnswer::Holdings(holdings) => format!("holds slot {} in epoch {}", holdings.slot, holdings.epoch),
         HistoryAnswer::Busy => "busy".into(),

@@ -113,12 +113,12 @@ fn placement_moves_bytes_that_a_request_pins(world: &mut World) {
     let loose = BlobId(uuid::Uuid::from_u128(1));
     world.max_voters(3);
     three_voters(world, Retention::default());
-    let origin = newcomer(world);
+    let requester = newcomer(world);
     world.set_copies(0, 2, 0);
     world.write(0, ClientRequest::put(Some(loose), 1, 1000));
     world.run_for(20 * SECOND);
     (0..3).for_each(|host| world.hold(host, Kind::Submit));
-    put(world, origin, 0, 1);
+    put(world, requester, 0, 1);
     world.keeping(loose).into_iter().for_each(|host| world.drain(host, true));
     world.run_for(30 * SECOND);
     world.write(0, ClientRequest::delete(loose));
@@ -127,7 +127,7 @@ fn placement_moves_bytes_that_a_request_pins(world: &mut World) {
     world.run_for(5 * SECOND);
 }
 
-/// The origin gets no answer from the coordinator, and orders its request itself.
+/// The requester gets no answer from the coordinator, and orders its request itself.
 fn a_copy_of_a_request_arrives_after_the_tail(world: &mut World) {
     three_voters(world, BRIEF);
     world.hold(0, Kind::Submit);

@@ -14,7 +14,7 @@ fn node(n: u8) -> NodeId {
 /// The message that node 0 sends.
 fn message() -> Message {
     Message {
-        id: MessageId { origin: node(0), channel: Channel::Causal, sequence: 1 },
+        id: MessageId { sender: node(0), channel: Channel::Causal, sequence: 1 },
         frontier: Frontier::default(),
         media_type: "text/plain".to_owned(),
         body: Body::of(b"heard?".to_vec()),

@@ -134,13 +134,13 @@ fn a_write_to_a_blob_before_its_forgotten_write_is_heard_of_replaces_it_everywhe
     world.put_back(0, Again::Unawares);
     world.run_for(seconds(10));
     let blind = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 9, 9000));
-    assert_eq!(forgotten.version.origin, blind.version.origin);
+    assert_eq!(forgotten.version.writer, blind.version.writer);
     world.mend(cut);
     world.run_for(seconds(100));
     assert_at_rest(&world);
     assert!(versions(&world, blob(1)).iter().all(|versions| *versions == [blind.version]));
     assert!(versions(&world, blob(2)).iter().all(|versions| *versions == [other.version]), "what it did not write to is kept");
-    assert_ne!(world.id(0), blind.version.origin, "by that it has found out");
+    assert_ne!(world.id(0), blind.version.writer, "by that it has found out");
 }
 
 #[test]

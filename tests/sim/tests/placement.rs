@@ -51,15 +51,15 @@ fn kept_at(world: &World, host: usize) -> u64 {
 #[test]
 fn others_take_over_from_a_node_only_after_its_time_and_give_back_when_it_returns_after_weeks() {
     let mut world = filled(network(5, 3));
-    let (had, at_origin) = (kept_at(&world, 4), kept_at(&world, 0));
+    let (had, at_writer) = (kept_at(&world, 4), kept_at(&world, 0));
     world.crash(4, Unsynced::KeepAll);
     world.reset_report();
     world.run_for(seconds(50));
     assert_eq!((copies(&world), world.report().payload_received), ((2, 3), 0));
     world.run_for(seconds(40));
     assert_eq!(copies(&world), (3, 3));
-    // The origin finds its part in its cache.
-    let fetched = had - (kept_at(&world, 0) - at_origin);
+    // The writer finds its part in its cache.
+    let fetched = had - (kept_at(&world, 0) - at_writer);
     world.leap(30 * 86_400_000);
     world.start(4);
     world.run_for(seconds(20));

@@ -69,13 +69,13 @@ fn no_trap_springs_without_its_bug() {
 }
 
 #[test]
-fn an_acknowledged_write_survives_the_disk_of_its_origin() {
-    for origin in 0..3 {
+fn an_acknowledged_write_survives_the_disk_of_its_requester() {
+    for requester in 0..3 {
         let mut world = network(Retention::default());
-        put(&mut world, origin, 0, 1);
-        world.lose_disk(origin);
+        put(&mut world, requester, 0, 1);
+        world.lose_disk(requester);
         world.run_for(10 * SECOND);
-        for host in (0..3).filter(|host| *host != origin) {
+        for host in (0..3).filter(|host| *host != requester) {
             assert_lists(&mut world, host, [Some(1), None, None]);
             assert!(world.holds_winner(host, STRONG[0].keys[0]));
         }

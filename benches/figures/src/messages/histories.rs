@@ -46,7 +46,7 @@ impl Entry {
         let text = |name: &str| message[name].as_str().map(ToOwned::to_owned).ok_or_else(|| Broken::new(format!("no {name} in {message}")));
         let sequence = message["sequence"].as_u64().ok_or_else(|| Broken::new(format!("no sequence in {message}")))?;
         // An origin numbers its causal and its ordered messages separately.
-        let origin = format!("{} {}", text("channel")?, text("origin")?);
+        let origin = format!("{} {}", text("channel")?, text("sender")?);
         Ok(Self { id: text("id")?, body: text("body")?, origin, sequence, number: message["number"].as_u64() })
     }
 }

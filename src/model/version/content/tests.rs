@@ -92,17 +92,17 @@ fn versions() -> Vec<Version> {
         Content::DeleteMarker(marker().into()),
         Content::Bucket(bucket().into()),
     ];
-    let origin = NodeId::from_public_key(&[1; 32]);
+    let writer = NodeId::from_public_key(&[1; 32]);
     let signature = Signature([1; 64]);
     let mut versions = Vec::new();
     for content in contents {
-        let plain = Version::new(Stamp(5), origin, content, VectorClock::from_iter([(origin, Stamp(5))]));
+        let plain = Version::new(Stamp(5), writer, content, VectorClock::from_iter([(writer, Stamp(5))]));
         versions.push(plain.clone());
         versions.push(Version {
             shares_second: true,
             archive: Some(ArchiveLink::Of { key: BlobId::of_key(OWNER, "app", "key"), stamp: Stamp(4) }),
-            seal: Some(Box::new(Seal { writer: origin, period: u64::MAX, made: WallTime(u64::MAX), signature })),
-            coordinator: Some(origin),
+            seal: Some(Box::new(Seal { writer, period: u64::MAX, made: WallTime(u64::MAX), signature })),
+            coordinator: Some(writer),
             signature: Some(Box::new(signature)),
             more: [("name".to_owned(), "value".to_owned())].into(),
             ..plain

@@ -87,17 +87,17 @@ impl Net {
         let here = &mut self.places[place];
         match here.unsynced.pop_front() {
             Some(CausalEffect::Store(message)) => {
-                if message.id.origin == id(place) {
+                if message.id.sender == id(place) {
                     here.disk.newest = BTreeSet::from([message.id]);
                 }
                 here.disk.pending.push(message);
             }
             Some(CausalEffect::Deliver(message)) => {
                 here.disk.pending.retain(|pending| pending.id != message.id);
-                let last = here.disk.delivered.entry(message.id.origin).or_default();
+                let last = here.disk.delivered.entry(message.id.sender).or_default();
                 assert_eq!(message.id.sequence, *last + 1, "no duplication, no gap");
                 *last += 1;
-                here.disk.newest.retain(|id| id.origin != message.id.origin && !message.frontier.newest.contains(id));
+                here.disk.newest.retain(|id| id.sender != message.id.sender && !message.frontier.newest.contains(id));
                 here.disk.newest.insert(message.id);
                 here.history.push(message);
             }
@@ -133,7 +133,7 @@ impl Net {
     fn meet(&mut self) {
         let (here, there) = (self.rng.random_range(0..self.places.len()), self.rng.random_range(0..self.places.len()));
         let Some(known) = self.places[here].machine.as_ref().map(|machine| machine.delivered().clone()) else { return };
-        let lacks = |message: &&Message| known.get(&message.id.origin).is_none_or(|last| message.id.sequence > *last);
+        let lacks = |message: &&Message| known.get(&message.id.sender).is_none_or(|last| message.id.sequence > *last);
         let messages = self.places[there].history.iter().filter(lacks).cloned().collect::<Vec<_>>();
         self.with(here, |machine, out| messages.into_iter().for_each(|message| _ = machine.on_history(message, out)));
     }
@@ -234,7 +234,7 @@ fn an_older_epochs_word_is_not_counted_in_a_later_one() {
     machine.on_local("text/plain".into(), Body::of(vec![]), WallTime(0), Instant(0), &mut out);
     machine.on_persisted(&mut out);
     machine.on_epoch(Instant(0), epoch(2, &[0, 1, 2, 3]), &mut out);
-    let name = MessageId { origin: id(0), channel: Channel::Causal, sequence: 1 };
+    let name = MessageId { sender: id(0), channel: Channel::Causal, sequence: 1 };
     let holds = |epoch| Tell { epoch, holds: vec![name], ..Tell::default() };
     machine.on_tell(Instant(0), id(1), holds(2), &mut out);
     machine.on_tell(Instant(0), id(3), holds(1), &mut out);
@@ -246,7 +246,7 @@ fn an_older_epochs_word_is_not_counted_in_a_later_one() {
 #[test]
 fn who_votes_alone_delivers_what_it_kept_from_before_its_start() {
     let epoch = Epoch { number: 1, voters: [id(0)].into() };
-    let kept = MessageId { origin: id(0), channel: Channel::Causal, sequence: 1 };
+    let kept = MessageId { sender: id(0), channel: Channel::Causal, sequence: 1 };
     let (frontier, media_type, body) = (Frontier::default(), "text/plain".into(), Body::of(vec![]));
     let pending = vec![Message { id: kept, frontier, media_type, body, sent: WallTime(0) }];
     let mut machine = Causal::new(id(0), epoch, CausalMemory { pending, ..CausalMemory::default() }, Instant(0));
@@ -261,7 +261,7 @@ fn only_what_is_on_disk_is_said_to_be_kept() {
     let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
     let mut out = Vec::new();
     let theirs = |sequence| Message {
-        id: MessageId { origin: id(1), channel: Channel::Causal, sequence },
+        id: MessageId { sender: id(1), channel: Channel::Causal, sequence },
         frontier: Frontier::default(),
         media_type: "text/plain".into(),
         body: Body::of(vec![]),
@@ -285,16 +285,16 @@ fn only_what_is_on_disk_is_said_to_be_kept() {
     assert_eq!(machine.kept().collect::<Vec<_>>(), [own]);
 }
 
-/// A machine in an epoch of the voters 0, 1 and 2 that has stored a message of `origin`, the message's name, and what
+/// A machine in an epoch of the voters 0, 1 and 2 that has stored a message of `sender`, the message's name, and what
 /// the machine has sent since.
-fn stored(me: usize, origin: usize) -> (Causal, MessageId, Vec<(Whom, Tell)>) {
+fn stored(me: usize, sender: usize) -> (Causal, MessageId, Vec<(Whom, Tell)>) {
     let epoch = Epoch { number: 1, voters: [0, 1, 2].map(id).into() };
     let mut machine = Causal::new(id(me), epoch, CausalMemory::default(), Instant(0));
-    let name = MessageId { origin: id(origin), channel: Channel::Causal, sequence: 1 };
+    let name = MessageId { sender: id(sender), channel: Channel::Causal, sequence: 1 };
     let (frontier, media_type, body) = (Frontier::default(), "text/plain".into(), Body::of(vec![]));
     let message = Message { id: name, frontier, media_type, body, sent: WallTime(0) };
     let mut out = Vec::new();
-    machine.on_tell(Instant(0), id(origin), Tell { epoch: 1, messages: vec![message], ..Tell::default() }, &mut out);
+    machine.on_tell(Instant(0), id(sender), Tell { epoch: 1, messages: vec![message], ..Tell::default() }, &mut out);
     machine.on_persisted(&mut out);
     (machine, name, tells(out))
 }
@@ -304,7 +304,7 @@ fn tells(out: Vec<CausalEffect>) -> Vec<(Whom, Tell)> {
 }
 
 #[test]
-fn a_voters_word_goes_to_those_who_do_not_vote_too_and_to_the_origin() {
+fn a_voters_word_goes_to_those_who_do_not_vote_too_and_to_the_sender() {
     let (_, name, told) = stored(0, 7);
     let word = Tell { epoch: 1, holds: vec![name], ..Tell::default() };
     assert!(told.contains(&(Whom::Node(id(7)), word)), "it waits for a majority's word");
@@ -379,18 +379,18 @@ fn only_what_was_told_a_while_ago_is_told_again() {
     assert_eq!(again(Instant(0) + RETRANSMISSION + RETRANSMISSION / 2), []);
 }
 
-/// The first message of each of `origins` origins. All of them come after one that never arrives.
-fn stranded(origins: u64) -> Vec<Message> {
-    let name = |origin: u64| MessageId { origin: NodeId(uuid::Uuid::from_u64_pair(1, origin)), channel: Channel::Causal, sequence: 1 };
+/// The first message of each of `senders` senders. All of them come after one that never arrives.
+fn stranded(senders: u64) -> Vec<Message> {
+    let name = |sender: u64| MessageId { sender: NodeId(uuid::Uuid::from_u64_pair(1, sender)), channel: Channel::Causal, sequence: 1 };
     let frontier = Frontier { slot: 0, newest: BTreeSet::from([name(0)]) };
-    let message = |origin| Message {
-        id: name(origin),
+    let message = |sender| Message {
+        id: name(sender),
         frontier: frontier.clone(),
         media_type: "a".into(),
         body: Body::of(vec![]),
         sent: WallTime(0),
     };
-    (1..=origins).map(message).collect()
+    (1..=senders).map(message).collect()
 }
 
 #[test]
@@ -411,7 +411,7 @@ fn messages_that_wait_for_one_that_never_comes_take_nobodys_place() {
     }
     assert_eq!(said, MAX_PENDING / 2, "a client's message finds a place");
     let theirs = Message {
-        id: MessageId { origin: id(1), channel: Channel::Causal, sequence: 1 },
+        id: MessageId { sender: id(1), channel: Channel::Causal, sequence: 1 },
         frontier: Frontier::default(),
         ..stranded(1).remove(0)
     };
@@ -422,26 +422,26 @@ fn messages_that_wait_for_one_that_never_comes_take_nobodys_place() {
     machine.check();
 }
 
-/// The first message of that origin, after `newest`.
-fn first_of(origin: u64, newest: &[MessageId]) -> Message {
+/// The first message of that sender, after `newest`.
+fn first_of(sender: u64, newest: &[MessageId]) -> Message {
     Message {
         frontier: Frontier { slot: 0, newest: newest.iter().copied().collect() },
-        ..stranded(origin).remove(usize::try_from(origin).expect("few") - 1)
+        ..stranded(sender).remove(usize::try_from(sender).expect("few") - 1)
     }
 }
 
 #[test]
-fn however_many_origins_there_are_the_next_message_can_name_what_comes_before_it() {
+fn however_many_senders_there_are_the_next_message_can_name_what_comes_before_it() {
     let (mut machine, mut out) =
         (Causal::new(id(0), Epoch { number: 1, voters: [id(0)].into() }, CausalMemory::default(), Instant(0)), vec![]);
     let taken = stranded(12_000)
         .into_iter()
         .filter(|message| machine.on_history(Message { frontier: Frontier::default(), ..message.clone() }, &mut out));
-    assert_eq!(taken.count(), MAX_ORIGINS - 1, "and one place is this node's own");
+    assert_eq!(taken.count(), MAX_SENDERS - 1, "and one place is this node's own");
     machine.on_local("a".into(), Body::of(vec![]), WallTime(0), Instant(0), &mut out).expect("there is room");
     machine.check();
-    let own = machine.known(MessageId { origin: id(0), channel: Channel::Causal, sequence: 1 }).expect("it is pending");
-    assert_eq!((own.frontier.newest.len(), own.validate(crate::model::fixture::horizon())), (MAX_ORIGINS - 1, Ok(())));
+    let own = machine.known(MessageId { sender: id(0), channel: Channel::Causal, sequence: 1 }).expect("it is pending");
+    assert_eq!((own.frontier.newest.len(), own.validate(crate::model::fixture::horizon())), (MAX_SENDERS - 1, Ok(())));
 }
 
 #[test]

@@ -233,13 +233,13 @@ impl Ordered {
         out.extend(self.epoch.others(self.me).into_iter().map(|voter| OrderedEffect::Ask(voter, update.clone())));
     }
 
-    /// All messages that may be in the next slot, each origin's in their order, and the next epoch if there is one to
+    /// All messages that may be in the next slot, each sender's in their order, and the next epoch if there is one to
     /// propose.
     pub(super) fn form(&self, ready: Ready<'_>) -> Batch {
         let mut entries = Vec::new();
         let (mut bytes, mut ordered) = (0, BTreeMap::new());
         for message in self.waiting.values() {
-            let last = ordered.entry(message.id.origin).or_insert_with(|| self.ordered.get(&message.id.origin).map_or(0, |last| *last));
+            let last = ordered.entry(message.id.sender).or_insert_with(|| self.ordered.get(&message.id.sender).map_or(0, |last| *last));
             if !message.follows(*last) || !ready(&message.frontier) {
                 continue;
             }

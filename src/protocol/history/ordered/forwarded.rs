@@ -1,10 +1,10 @@
 //! Tracks the messages that other nodes have forwarded here to be ordered by Paxos. If this node is the leader (the
 //! coordinator), it appends them to the log. Otherwise it relays them to the leader.
 //!
-//! 1. The sender forwards a message repeatedly until the message is ordered. If no repetition arrives for
+//! 1. A node forwards a message repeatedly until the message is ordered. If no repetition arrives for
 //!    `FORWARD_TTL`, the message has been ordered elsewhere or cannot be ordered, and this node drops it.
-//! 2. A node relays a message only if it came directly from its origin (the node that accepted it from a client). So
-//!    two nodes cannot keep a message circulating after its origin is gone.
+//! 2. A node relays a message only if it came directly from its sender (the node that accepted it from a client). So
+//!    two nodes cannot keep a message circulating after its sender is gone.
 //! 3. Forwarded messages are limited in number (`MAX_WAITING`) and total size (`MAX_BYTES`).
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ const MAX_BYTES: usize = 64 << 20;
 struct GuestMessage {
     /// When it was last handed over here.
     came: Instant,
-    /// When its origin last handed it over itself.
+    /// When its sender last handed it over itself.
     brought: Option<Instant>,
 }
 
@@ -53,13 +53,13 @@ impl Forwarded {
         }
         let guest = self.all.entry(message.id).or_insert(GuestMessage { came: now, brought: None });
         guest.came = now;
-        if from == message.id.origin {
+        if from == message.id.sender {
             guest.brought = Some(now);
         }
         true
     }
 
-    /// Whether to pass a waiting message on: this node stores it itself, or its origin handed it over.
+    /// Whether to pass a waiting message on: this node stores it itself, or its sender handed it over.
     pub(super) fn goes_on(&self, id: MessageId) -> bool {
         self.all.get(&id).is_none_or(|guest| guest.brought.is_some())
     }

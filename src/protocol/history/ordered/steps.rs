@@ -67,9 +67,9 @@ impl Batch {
     }
 
     /// The nodes whose clients sent its messages or writes.
-    pub fn origins(&self) -> impl Iterator<Item = NodeId> {
+    pub fn senders(&self) -> impl Iterator<Item = NodeId> {
         let outcomes = self.outcomes().into_iter().flat_map(|outcomes| &outcomes.list);
-        self.messages().map(|message| message.id.origin).chain(outcomes.map(|outcome| outcome.origin))
+        self.messages().map(|message| message.id.sender).chain(outcomes.map(|outcome| outcome.requester))
     }
 
     /// How many bytes its messages or outcomes take in a call to another node; see [`Message::length`].
@@ -78,10 +78,10 @@ impl Batch {
     }
 }
 
-/// Whether an ordered message is the next one of its origin. If so, `last` moves on to it. Every node skips a message
+/// Whether an ordered message is the next one of its sender. If so, `last` moves on to it. Every node skips a message
 /// that is already in the order or that comes too early. No honest coordinator puts a message into a batch too early.
 pub fn advance_if_next(last: &mut BTreeMap<NodeId, u64>, message: &Message) -> bool {
-    let last = last.entry(message.id.origin).or_default();
+    let last = last.entry(message.id.sender).or_default();
     let is_next = message.follows(*last);
     if is_next {
         *last = message.id.sequence;

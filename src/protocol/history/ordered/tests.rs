@@ -161,7 +161,7 @@ impl Net {
                 here.disk.epoch = Some(epoch);
                 for message in batch.messages() {
                     here.own.retain(|own| own.id != message.id);
-                    let last = here.disk.ordered.entry(message.id.origin).or_default();
+                    let last = here.disk.ordered.entry(message.id.sender).or_default();
                     *last = (*last).max(message.id.sequence);
                 }
                 here.log.insert(slot, batch);
@@ -237,9 +237,9 @@ impl Net {
         let mut last: BTreeMap<NodeId, u64> = BTreeMap::new();
         let mut order = Vec::new();
         for message in self.places[place].log.values().flat_map(Batch::messages) {
-            let expected = last.entry(message.id.origin).or_default();
+            let expected = last.entry(message.id.sender).or_default();
             if message.id.sequence > *expected {
-                assert_eq!(message.id.sequence, *expected + 1, "an origin's messages stand in their order");
+                assert_eq!(message.id.sequence, *expected + 1, "a sender's messages stand in their order");
                 *expected += 1;
                 order.push(message.id);
             }
@@ -258,7 +258,7 @@ fn run(seed: u64, count: usize, voters: usize, faults: bool) {
             let place = net.rng.random_range(0..count);
             if net.places[place].machine.is_some() {
                 sequences[place] += 1;
-                said.insert(MessageId { origin: id(place), channel: Channel::Ordered, sequence: sequences[place] });
+                said.insert(MessageId { sender: id(place), channel: Channel::Ordered, sequence: sequences[place] });
                 net.say(place, sequences[place]);
             }
         }
@@ -442,7 +442,7 @@ fn what_nobody_hands_over_any_more_takes_no_place_for_long() {
     let epoch = Epoch { number: 1, voters: [0, 1].map(id).into() };
     let (mut machine, mut rng) = (Ordered::new(id(0), epoch, Remembered::default(), Instant(0)), ChaCha8Rng::seed_from_u64(1));
     let mut hand = |from: u8, first: u64, now: Duration| {
-        // None of them can be ordered, because the first message of their origin never comes.
+        // None of them can be ordered, because the first message of their sender never comes.
         let messages: Vec<Message> = (first..first + 1024).map(|sequence| message(from, Channel::Ordered, sequence, &[])).collect();
         let last = messages[1023].id;
         machine.on_deadline(Instant(0) + now, &mut rng, &mut vec![]);
@@ -456,11 +456,11 @@ fn what_nobody_hands_over_any_more_takes_no_place_for_long() {
 }
 
 #[test]
-fn a_message_that_cannot_be_ordered_ends_where_its_origin_does() {
+fn a_message_that_cannot_be_ordered_ends_where_its_sender_does() {
     let at = |millis: u64| Instant(millis * 1_000_000);
     let epoch = Epoch { number: 1, voters: (0..3).map(id).collect() };
     let mut rng = ChaCha8Rng::seed_from_u64(1);
-    // The origin skipped its first number, and is gone.
+    // The sender skipped its first number, and is gone.
     let lost = message(7, Channel::Ordered, 2, &[]);
     let hands_on = |from: usize, rng: &mut ChaCha8Rng| {
         let (mut machine, mut out) = (Ordered::new(id(0), epoch.clone(), Remembered::default(), at(0)), Vec::new());
@@ -471,9 +471,9 @@ fn a_message_that_cannot_be_ordered_ends_where_its_origin_does() {
         machine.on_deadline(at(1), rng, &mut out);
         (machine, out.iter().any(|effect| matches!(effect, OrderedEffect::HandOver(to, _) if *to == id(1))))
     };
-    let (mut machine, from_its_origin) = hands_on(7, &mut rng);
+    let (mut machine, from_its_sender) = hands_on(7, &mut rng);
     let (_, from_another) = hands_on(2, &mut rng);
-    assert_eq!((from_its_origin, from_another), (true, false));
+    assert_eq!((from_its_sender, from_another), (true, false));
     for step in 1..=60 {
         machine.on_deadline(at(step * 100), &mut rng, &mut Vec::new());
         machine.check();
@@ -482,7 +482,7 @@ fn a_message_that_cannot_be_ordered_ends_where_its_origin_does() {
 }
 
 #[test]
-fn under_one_name_the_message_counts_that_its_origin_brings() {
+fn under_one_name_the_message_counts_that_its_sender_brings() {
     let [told, said] = [b"told", b"said"].map(|body| Message { body: Body::of(body.to_vec()), ..message(7, Channel::Ordered, 2, &[]) });
     let mut machine = Ordered::new(id(0), Epoch { number: 1, voters: (0..3).map(id).collect() }, Remembered::default(), Instant(0));
     for (from, message, kept) in [(2, &told, &told), (7, &said, &said), (2, &told, &said)] {

@@ -130,7 +130,7 @@ impl Ordered {
             let batch = accepted.batch.clone();
             // A voter becomes the coordinator when it is the only one with messages or writes. Old slots that it fetches to
             // catch up do not count.
-            self.own_slots += u32::from(batch.origins().next().is_some() && (self.has_writes || batch.outcomes().is_none()));
+            self.own_slots += u32::from(batch.senders().next().is_some() && (self.has_writes || batch.outcomes().is_none()));
             self.decide(now, self.decided + 1, batch, out);
         }
         if self.own_slots >= TAKEOVER_SLOTS && self.coordinator.is_none() && self.may_start() {

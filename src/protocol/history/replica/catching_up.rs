@@ -49,26 +49,26 @@ impl Replica {
         }
     }
 
-    /// How far this node is. Names all origins if `full`, otherwise those of the last minute.
+    /// How far this node is. Names all senders if `full`, otherwise those of the last minute.
     pub(super) fn known(&mut self, full: bool, now: Instant) -> Known {
         self.lately.retain(|_, at| now.since(*at) < LATELY);
-        let named = |origin: &NodeId| full || self.lately.contains_key(origin);
-        let origins = self.causal.delivered().iter().filter(|(origin, _)| named(origin)).map(|(origin, last)| (*origin, *last)).collect();
-        Known { slot: self.ordered.decided(), origins, full, traces: None, link: None }
+        let named = |sender: &NodeId| full || self.lately.contains_key(sender);
+        let senders = self.causal.delivered().iter().filter(|(sender, _)| named(sender)).map(|(sender, last)| (*sender, *last)).collect();
+        Known { slot: self.ordered.decided(), senders, full, traces: None, link: None }
     }
 
     /// How far this node is, where it is ahead of another one. Where the other one is ahead, this node asks it in turn.
     pub(super) fn beyond(&mut self, world: &World<'_>, from: NodeId, theirs: &Known) -> Known {
         let mut ours = self.known(theirs.full, world.now.instant);
-        for origin in theirs.origins.keys() {
-            if let Some(last) = self.causal.delivered().get(origin) {
-                ours.origins.insert(*origin, *last);
+        for sender in theirs.senders.keys() {
+            if let Some(last) = self.causal.delivered().get(sender) {
+                ours.senders.insert(*sender, *last);
             }
         }
         if lacks(theirs, &ours) {
             self.asking.on_ahead(from);
         }
-        ours.origins.retain(|origin, last| theirs.origins.get(origin).is_none_or(|theirs| theirs < last));
+        ours.senders.retain(|sender, last| theirs.senders.get(sender).is_none_or(|theirs| theirs < last));
         ours.traces = Some(self.traces(from));
         ours.link = self.forks.link(ours.slot.min(theirs.slot), world.store);
         ours

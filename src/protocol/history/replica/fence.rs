@@ -38,13 +38,13 @@ pub(super) fn owner(me: NodeId, remembered: &Remembered) -> Owner {
     };
     let kept: Vec<MessageId> =
         remembered.kept.iter().map(|message| message.id).filter(|id| last.said(*id) && !remembered.withheld.contains(id)).collect();
-    let of = |origin: NodeId, channel: Channel| {
-        let numbers = kept.iter().filter(move |id| id.origin == origin && id.channel == channel).map(|id| id.sequence);
+    let of = |sender: NodeId, channel: Channel| {
+        let numbers = kept.iter().filter(move |id| id.sender == sender && id.channel == channel).map(|id| id.sequence);
         numbers.max().unwrap_or(0)
     };
-    let origins: BTreeSet<NodeId> = kept.iter().map(|id| id.origin).collect();
-    let last = |origin| (origin, Last { causal: of(origin, Channel::Causal), ordered: of(origin, Channel::Ordered) });
-    Owner { node: me, before: origins.into_iter().map(last).collect() }
+    let senders: BTreeSet<NodeId> = kept.iter().map(|id| id.sender).collect();
+    let last = |sender| (sender, Last { causal: of(sender, Channel::Causal), ordered: of(sender, Channel::Ordered) });
+    Owner { node: me, before: senders.into_iter().map(last).collect() }
 }
 
 /// What a node withholds.
@@ -71,11 +71,11 @@ impl Speech {
         // Another message may have been delivered under the name of a withheld one. Then the name belongs to the
         // delivered message.
         let delivered = |id: MessageId| match id.channel {
-            Channel::Causal => remembered.causal.iter().any(|last| last.id.origin == id.origin && id.sequence <= last.id.sequence),
-            Channel::Ordered => remembered.ordered.get(&id.origin).is_some_and(|last| id.sequence <= *last),
+            Channel::Causal => remembered.causal.iter().any(|last| last.id.sender == id.sender && id.sequence <= last.id.sequence),
+            Channel::Ordered => remembered.ordered.get(&id.sender).is_some_and(|last| id.sequence <= *last),
         };
         let (own, again): (Vec<Message>, Vec<Message>) =
-            withheld.into_iter().partition(|message| message.id.origin == me && !delivered(message.id));
+            withheld.into_iter().partition(|message| message.id.sender == me && !delivered(message.id));
         let again = again.into();
         let (ordered, causal): (Vec<Message>, Vec<Message>) = own.into_iter().partition(|message| message.id.channel == Channel::Ordered);
         let withheld = ordered.iter().chain(&causal).map(|message| message.id).collect();
@@ -260,7 +260,7 @@ impl Replica {
             }
             Part::Traces(Traces { causal, ordered, ballot, slot }) => {
                 let last = [(Channel::Causal, *causal), (Channel::Ordered, *ordered)].into_iter().filter(|(_, sequence)| *sequence > 0);
-                let mut names = last.map(|(channel, sequence)| MessageId { origin: self.me, channel, sequence });
+                let mut names = last.map(|(channel, sequence)| MessageId { sender: self.me, channel, sequence });
                 let vote = ballot.filter(|_| !self.ordered.has_voted(*ballot, *slot));
                 names.find_map(|id| self.denial_of_name(id)).or(vote.map(Conflict::UnknownVote))
             }
@@ -271,7 +271,7 @@ impl Replica {
     /// This node's own message of that name, if a channel holds it undelivered.
     fn undelivered_own(&self, id: MessageId) -> Option<&Message> {
         let held = if id.channel == Channel::Causal { self.causal.known(id) } else { self.ordered.known(id) };
-        held.filter(|message| message.id.origin == self.me)
+        held.filter(|message| message.id.sender == self.me)
     }
 
     fn denial_of_name(&self, id: MessageId) -> Option<Conflict> {
@@ -279,7 +279,7 @@ impl Replica {
             Channel::Causal => self.causal.sent(),
             Channel::Ordered => self.names.last(),
         };
-        let unknown = id.origin == self.me && (id.sequence > last || self.speech.withheld.contains(&id));
+        let unknown = id.sender == self.me && (id.sequence > last || self.speech.withheld.contains(&id));
         unknown.then_some(Conflict::UnknownMessage(id))
     }
 }

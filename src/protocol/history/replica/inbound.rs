@@ -1,5 +1,5 @@
 //! Handles the requests and responses that other nodes send about the message log. It also stops unverified peers from
-//! flooding the log with new sender ids (origins).
+//! flooding the log with new sender ids.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,18 @@ use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
-/// When this node has this many origins and pending messages together, it takes no causal messages of new origins that
-/// it has not met. All origins are in what nodes compare, and their newest messages are in the next frontier. Invented
-/// origins must not fill either.
+/// When this node has this many senders and pending messages together, it takes no causal messages of new senders that
+/// it has not met. All senders are in what nodes compare, and their newest messages are in the next frontier. Invented
+/// senders must not fill either.
 const MOST_STRANGERS: usize = 512;
 /// A learner may become a voter if it is at most this many slots behind. Under steady writes it never has them all.
 const MOST_LAG: u64 = 1024;
 
 impl Replica {
-    /// Whether this node takes messages of that origin, whichever node sends them.
-    fn lift_fence(&self, origin: NodeId, network: &dyn Network) -> bool {
+    /// Whether this node takes messages of that sender, whichever node sends them.
+    fn lift_fence(&self, sender: NodeId, network: &dyn Network) -> bool {
         let delivered = self.causal.delivered();
-        let known = delivered.contains_key(&origin) || network.has_met(origin);
+        let known = delivered.contains_key(&sender) || network.has_met(sender);
         known || delivered.len() + self.causal.pending().count() < MOST_STRANGERS
     }
 
@@ -171,7 +171,7 @@ impl Replica {
 
     pub(super) fn on_news(&mut self, world: &mut World<'_>, from: NodeId, news: News, out: &mut Vec<Effect>) {
         let News { mut tell, slots } = news;
-        tell.messages.retain(|message| self.lift_fence(message.id.origin, world.network));
+        tell.messages.retain(|message| self.lift_fence(message.id.sender, world.network));
         for (slot, batch) in slots {
             if slot > self.ordered.decided() + 1 || self.is_swamped() {
                 self.asking.on_ahead(from);

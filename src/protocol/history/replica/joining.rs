@@ -75,12 +75,12 @@ impl Replica {
         changes.push(HistoryChange::Own(Owner { node: self.me, before: BTreeMap::new() }));
         changes.extend((!founding.began_empty && founding.founder != self.me).then_some(HistoryChange::Lack(0)));
         for message in own {
-            let sequence = next.entry((message.id.origin, message.id.channel)).or_default();
+            let sequence = next.entry((message.id.sender, message.id.channel)).or_default();
             *sequence += 1;
             let id = MessageId { sequence: *sequence, ..message.id };
             renamed.insert(message.id, id);
             // Causal messages come first in the list, so the ordered ones follow all of them.
-            let causal = next.get(&(id.origin, Channel::Causal)).filter(|_| id.channel == Channel::Ordered);
+            let causal = next.get(&(id.sender, Channel::Causal)).filter(|_| id.channel == Channel::Ordered);
             let before = causal.map(|last| MessageId { channel: Channel::Causal, sequence: *last, ..id });
             let frontier = Frontier { slot: 0, newest: before.into_iter().collect() };
             changes.push(HistoryChange::Keep(Message { id, frontier, ..message }));

@@ -53,7 +53,7 @@ impl MessageNames {
     }
 
     fn of(&self, sequence: u64) -> MessageId {
-        MessageId { origin: self.me, channel: Channel::Ordered, sequence }
+        MessageId { sender: self.me, channel: Channel::Ordered, sequence }
     }
 
     /// The greatest number that was given or skipped.

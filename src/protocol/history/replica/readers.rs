@@ -45,19 +45,19 @@ impl Replica {
     /// How far a reader is, without what would make this node ask it for more.
     fn no_farther(&self, known: Known) -> Known {
         let ours = self.causal.delivered();
-        let origins = known.origins.iter().filter_map(|(origin, last)| Some((*origin, *last.min(ours.get(origin)?)))).collect();
-        Known { slot: known.slot.min(self.decided()), origins, ..known }
+        let senders = known.senders.iter().filter_map(|(sender, last)| Some((*sender, *last.min(ours.get(sender)?)))).collect();
+        Known { slot: known.slot.min(self.decided()), senders, ..known }
     }
 
     fn orderable(&self, messages: Vec<Message>, is_its: impl Fn(NodeId) -> bool) -> Vec<Message> {
-        let waiting: Vec<&Message> = self.ordered.waiting().filter(|message| is_its(message.id.origin)).collect();
+        let waiting: Vec<&Message> = self.ordered.waiting().filter(|message| is_its(message.id.sender)).collect();
         let (mut taken, mut room) = (Vec::new(), MAX_WAITING.saturating_sub(waiting.len()));
         for message in messages {
-            let (origin, is_new) = (message.id.origin, self.ordered.known(message.id).is_none());
-            let before = waiting.iter().copied().chain(&taken).filter(|other| other.id.origin == origin && other.id < message.id);
-            let last = before.map(|other| other.id.sequence).max().unwrap_or(self.ordered.last_ordered(origin));
+            let (sender, is_new) = (message.id.sender, self.ordered.known(message.id).is_none());
+            let before = waiting.iter().copied().chain(&taken).filter(|other| other.id.sender == sender && other.id < message.id);
+            let last = before.map(|other| other.id.sequence).max().unwrap_or(self.ordered.last_ordered(sender));
             let is_next = message.follows(last) && message.id.sequence <= MODEST && self.causal.has(&message.frontier);
-            if is_its(origin) && is_next && (room > 0 || !is_new) {
+            if is_its(sender) && is_next && (room > 0 || !is_new) {
                 room -= usize::from(is_new);
                 taken.push(message);
             }

@@ -20,7 +20,7 @@ pub(super) fn told_directly(world: &World<'_>, batch: &Batch) -> Option<Vec<Node
 impl Replica {
     pub(super) fn tell(&mut self, node: NodeId, tell: Tell) {
         if tell != (Tell { epoch: tell.epoch, ..Tell::default() }) {
-            let first = tell.messages.iter().any(|message| message.id.origin == self.me) && self.causal.epoch().voters.contains(&node);
+            let first = tell.messages.iter().any(|message| message.id.sender == self.me) && self.causal.epoch().voters.contains(&node);
             self.send_queue.tell(node, tell);
             if first {
                 self.send_queue.hurry(node);
@@ -78,14 +78,14 @@ impl Replica {
                 }
                 causal::CausalEffect::Deliver(message) => {
                     let place = self.delivery.place(message.id, None, world.now.wall);
-                    self.lately.insert(message.id.origin, world.now.instant);
+                    self.lately.insert(message.id.sender, world.now.instant);
                     self.persist(vec![HistoryChange::Deliver(place, message)], Then::Causal(Some(place)), out);
                 }
                 causal::CausalEffect::Accepted(id) => self.accepted(id, out),
                 causal::CausalEffect::Tell(Whom::Node(node), tell) => self.tell(node, tell),
                 causal::CausalEffect::Tell(whom, tell) => {
-                    let origins: BTreeSet<NodeId> = tell.messages.iter().map(|message| message.id.origin).collect();
-                    let others = self.meant(world, whom).into_iter().filter(|node| Some(*node) != said && !origins.contains(node));
+                    let senders: BTreeSet<NodeId> = tell.messages.iter().map(|message| message.id.sender).collect();
+                    let others = self.meant(world, whom).into_iter().filter(|node| Some(*node) != said && !senders.contains(node));
                     others.for_each(|node| self.tell(node, tell.clone()));
                 }
             }
@@ -133,7 +133,7 @@ impl Replica {
         if self.ordered.is_coordinator() {
             let mut learners = told_directly(world, batch).unwrap_or_else(|| world.network.few(FAN_OUT, world.rng));
             // The clients of these nodes wait for the slot.
-            learners.extend(batch.outcomes().into_iter().flat_map(|_| batch.origins()).collect::<BTreeSet<_>>());
+            learners.extend(batch.outcomes().into_iter().flat_map(|_| batch.senders()).collect::<BTreeSet<_>>());
             for peer in learners.into_iter().filter(|peer| !self.causal.epoch().voters.contains(peer)) {
                 self.send_queue.decided(peer, slot, batch);
             }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::{Ask, HistoryAnswer, Holdings, Known, MAX_PIECES, MAX_SLOTS, News, Piece, Traces, Update, UpdateMe};
 use crate::history::causal::{MAX_PENDING, MAX_TOLD, Tell};
 use crate::history::epoch::MAX_VOTERS;
-use crate::history::message::{Channel, MAX_ORIGINS, Message, MessageError, MessageId};
+use crate::history::message::{Channel, MAX_SENDERS, Message, MessageError, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch, Entry, MAX_AHEAD, MAX_BATCH, Step, Vote};
 use crate::history::outcome::Outcome;
 use crate::model::horizon::Horizon;
@@ -32,7 +32,7 @@ pub enum Part<'a> {
     Name(MessageId),
     /// A ballot.
     Ballot(Ballot),
-    /// What the sender has seen of the receiving node.
+    /// What the other node has seen of the receiving node.
     Traces(&'a Traces),
     /// The number of a slot, an epoch or a place.
     Number(u64),
@@ -48,7 +48,7 @@ impl Part<'_> {
             Self::Message(..) | Self::Name(_) => Err(MessageError::WrongChannel),
             Self::Outcome(outcome, is_alone) => match outcome.verdict.version() {
                 None => Ok(()),
-                Some(version) if !is_alone || !version.origin.is_history() => Err(MessageError::InvalidOutcomes),
+                Some(version) if !is_alone || !version.writer.is_history() => Err(MessageError::InvalidOutcomes),
                 Some(version) if version_size(version) > MAX_BYTES => Err(Malformed::RecordTooLarge.into()),
                 Some(version) => Ok(version.validate(horizon).and(version.content.fits(outcome.request.blob).map_err(Malformed::from))?),
             },
@@ -93,10 +93,10 @@ impl Ask {
                 messages.iter().try_for_each(|message| see(Part::Message(Channel::Ordered, message)))
             }
             Self::Versions(known) => each_known(known, see),
-            Self::UpdateMe(UpdateMe { slot, origins, from }) => {
+            Self::UpdateMe(UpdateMe { slot, senders, from }) => {
                 see(Part::Number(*slot))?;
                 see(Part::Number(*from))?;
-                each_origin(origins, see)
+                each_sender(senders, see)
             }
             Self::Link(link) => see(Part::Number(link.slot)),
             Self::Promote(number) | Self::Seal(number) => see(Part::Number(*number)),
@@ -128,7 +128,7 @@ impl HistoryAnswer {
             Self::Holdings(Holdings { epoch, slot, delivered, kept }) => {
                 see(Part::Number(*epoch))?;
                 see(Part::Number(*slot))?;
-                each_origin(delivered, see)?;
+                each_sender(delivered, see)?;
                 each_name(kept, MAX_PENDING, see)
             }
             Self::Link(link) => link.iter().try_for_each(|link| see(Part::Number(link.slot))),
@@ -184,14 +184,14 @@ fn each_known<E>(known: &Known, see: See<'_, E>) -> Result<(), E> {
     see(Part::Number(known.slot))?;
     known.link.iter().try_for_each(|link| see(Part::Number(link.slot)))?;
     known.traces.iter().try_for_each(|traces| see(Part::Traces(traces)))?;
-    each_origin(&known.origins, see)
+    each_sender(&known.senders, see)
 }
 
-/// The last message of each origin.
-fn each_origin<E>(origins: &BTreeMap<NodeId, u64>, see: See<'_, E>) -> Result<(), E> {
-    see(Part::List(origins.len(), MAX_ORIGINS))?;
-    let name = |(origin, last): (&NodeId, &u64)| MessageId { origin: *origin, channel: Channel::Causal, sequence: *last };
-    origins.iter().map(name).try_for_each(|id| see(Part::Name(id)))
+/// The last message of each sender.
+fn each_sender<E>(senders: &BTreeMap<NodeId, u64>, see: See<'_, E>) -> Result<(), E> {
+    see(Part::List(senders.len(), MAX_SENDERS))?;
+    let name = |(sender, last): (&NodeId, &u64)| MessageId { sender: *sender, channel: Channel::Causal, sequence: *last };
+    senders.iter().map(name).try_for_each(|id| see(Part::Name(id)))
 }
 
 fn each_of_batch<E>(slot: u64, batch: &Batch, see: See<'_, E>) -> Result<(), E> {
@@ -245,9 +245,9 @@ mod tests {
 
     #[test]
     fn no_number_is_greater_than_anybody_can_have_reached() {
-        let (far, node) = (u64::MAX - 1, message(1, Channel::Causal, 1, &[]).id.origin);
+        let (far, node) = (u64::MAX - 1, message(1, Channel::Causal, 1, &[]).id.sender);
         let ballot = Ballot { round: far, node };
-        let known = Known { origins: BTreeMap::from([(node, far)]), ..Known::default() };
+        let known = Known { senders: BTreeMap::from([(node, far)]), ..Known::default() };
         for ask in [
             Ask::Tell(News { tell: Tell { epoch: far, ..Tell::default() }, slots: BTreeMap::new() }),
             Ask::Tell(News { tell: Tell::default(), slots: BTreeMap::from([(far, Batch::default())]) }),

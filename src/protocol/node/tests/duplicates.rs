@@ -16,9 +16,9 @@ use crate::store::memory::MemoryStore;
 use crate::wire::{Envelope, Introduction, MembersRequest, RecordEntry, Request, Rumors, VERSION};
 
 fn deleted(n: u8, stamp: u64) -> Record {
-    let (origin, stamp) = (member(n, 1, n).id, Stamp(stamp));
-    let clock: VectorClock = [(origin, stamp)].into_iter().collect();
-    Record::from(vec![Version::new(stamp, origin, Content::Tombstone, clock)])
+    let (writer, stamp) = (member(n, 1, n).id, Stamp(stamp));
+    let clock: VectorClock = [(writer, stamp)].into_iter().collect();
+    Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])
 }
 
 fn member(n: u8, incarnation: u64, port: u8) -> Member {

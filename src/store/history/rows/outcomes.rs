@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! outcomes   period, count, then each outcome
-//! outcome    blob (16), name of the request (16), origin (16), kind of verdict (1), the fields of the verdict
+//! outcome    blob (16), name of the request (16), requester (16), kind of verdict (1), the fields of the verdict
 //! ```
 //!
 //! A version is encoded as in a record ([`crate::tables::encoding`]). The id of a version is its stamp (8) and its
-//! origin (16).
+//! writer (16).
 
 use gossip_cdn_protocol::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::model::condition::Rejection;
@@ -38,8 +38,8 @@ const GUEST_COORDINATES: u8 = 16;
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
     write_number(bytes, outcomes.list.len() as u64);
-    for Outcome { request, origin, verdict } in &outcomes.list {
-        [request.blob.0, request.name, origin.0].iter().for_each(|id| bytes.extend_from_slice(id.as_bytes()));
+    for Outcome { request, requester, verdict } in &outcomes.list {
+        [request.blob.0, request.name, requester.0].iter().for_each(|id| bytes.extend_from_slice(id.as_bytes()));
         match verdict {
             Verdict::Written { version, replaced } => {
                 bytes.extend([WRITTEN, u8::from(*replaced)]);
@@ -74,14 +74,14 @@ fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
 fn write_version_id(bytes: &mut Vec<u8>, head: &[u8], id: VersionId) {
     bytes.extend_from_slice(head);
     bytes.extend_from_slice(&id.stamp.0.to_be_bytes());
-    bytes.extend_from_slice(id.origin.0.as_bytes());
+    bytes.extend_from_slice(id.writer.0.as_bytes());
 }
 
 pub(super) fn read(rest: &mut Rest<'_>) -> Result<Outcomes, Error> {
     let period = rest.number()?;
     let list = (0..rest.number()?).map(|_| {
         let request = RequestId { blob: BlobId(Uuid::from_bytes(rest.array()?)), name: Uuid::from_bytes(rest.array()?) };
-        Ok(Outcome { request, origin: rest.node()?, verdict: read_verdict(rest)? })
+        Ok(Outcome { request, requester: rest.node()?, verdict: read_verdict(rest)? })
     });
     Ok(Outcomes { period, list: list.collect::<Result<_, Error>>()? })
 }
@@ -111,5 +111,5 @@ fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
 }
 
 fn read_version_id(rest: &mut Rest<'_>) -> Result<VersionId, Error> {
-    Ok(VersionId { stamp: rest.stamp()?, origin: rest.node()? })
+    Ok(VersionId { stamp: rest.stamp()?, writer: rest.node()? })
 }

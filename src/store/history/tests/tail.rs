@@ -7,7 +7,7 @@ use gossip_cdn_protocol::model::condition::Rejection;
 use super::*;
 
 fn outcome(name: u64, verdict: Verdict) -> Outcome {
-    Outcome { request: RequestId { blob: blob(1), name: Uuid::from_u128(name.into()) }, origin: node(2), verdict }
+    Outcome { request: RequestId { blob: blob(1), name: Uuid::from_u128(name.into()) }, requester: node(2), verdict }
 }
 
 fn making(record: &Record) -> Verdict {

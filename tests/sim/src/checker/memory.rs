@@ -111,7 +111,7 @@ impl Checker {
     /// If the disk of a key were copied or put back as it is now, the stamps of the key would prove nothing from this
     /// time on. Versions that still wait for the disk are not on it.
     pub(crate) fn horizon(&self, key: NodeId) -> u64 {
-        let of_key = self.made.values().flat_map(|versions| versions.values()).filter(|made| made.version.origin == key && !made.durable);
+        let of_key = self.made.values().flat_map(|versions| versions.values()).filter(|made| made.version.writer == key && !made.durable);
         of_key.map(|made| made.at).min().unwrap_or(self.now)
     }
 
@@ -208,7 +208,7 @@ impl Checker {
             return named(upper).any(|upper| named(lower).any(|lower| upper.dominates(lower)));
         }
         let (Some(upper), Some(lower)) = (self.made(blob, upper), self.made(blob, lower)) else { return false };
-        self.memory.is_doubtful(lower.version.origin, lower.at) && upper.version.dominates(&lower.version)
+        self.memory.is_doubtful(lower.version.writer, lower.at) && upper.version.dominates(&lower.version)
     }
 
     /// Whether `upper` covers that one of two versions named `lower` that the other covers.
@@ -236,14 +236,14 @@ impl Checker {
     /// or the one with the greater content if the clocks are equal. Returns whether this version covers the other;
     /// `None` if there is no other.
     pub(super) fn twin_of(&self, blob: BlobId, version: &Version) -> Option<bool> {
-        let made = self.made(blob, version.id()).filter(|made| self.memory.is_doubtful(version.origin, made.at))?;
+        let made = self.made(blob, version.id()).filter(|made| self.memory.is_doubtful(version.writer, made.at))?;
         (made.version != *version).then(|| version.dominates(&made.version))
     }
 
     /// Whether another holder of the key has made this very version. Two that delete a blob from one state do that.
     pub(super) fn is_repeated(&self, host: usize, blob: BlobId, version: &Version) -> bool {
         let earlier = self.made(blob, version.id()).filter(|made| made.durable || made.host != host);
-        earlier.is_some_and(|made| made.version == *version && self.memory.is_doubtful(version.origin, made.at))
+        earlier.is_some_and(|made| made.version == *version && self.memory.is_doubtful(version.writer, made.at))
     }
 
     /// Adds a version whose name another one has, which it does not cover.
@@ -265,7 +265,7 @@ impl Checker {
         else {
             return;
         };
-        if self.memory.is_doubtful(id.origin, before.at) {
+        if self.memory.is_doubtful(id.writer, before.at) {
             versions.values_mut().for_each(|made| _ = made.covers.remove(&id));
             self.add_twin(blob, before.version, before.covers);
         }

@@ -61,7 +61,7 @@ pub(super) struct Log {
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     requests: BTreeMap<RequestId, Attempts>,
-    /// The log of each history, by the origin of its versions.
+    /// The log of each history, by the writer of its versions.
     pub(super) logs: BTreeMap<NodeId, Log>,
     /// The versions that a disk was asked to accept, each with its slot.
     proposed: BTreeMap<BlobId, BTreeMap<Version, u64>>,
@@ -135,8 +135,8 @@ impl Checker {
     /// A recovery has merged a version whose slot is not decided. Another version of its history may have its stamp.
     pub(super) fn on_salvaged(&mut self, host: usize, blob: BlobId, version: &Version, applied: Option<(NodeId, u64)>) {
         let slot = self.orders.proposed.get(&blob).and_then(|proposed| proposed.get(version));
-        if slot.is_some_and(|slot| applied.is_none_or(|(history, applied)| history != version.origin || applied < *slot)) {
-            self.on_doubt(version.origin, 0);
+        if slot.is_some_and(|slot| applied.is_none_or(|(history, applied)| history != version.writer || applied < *slot)) {
+            self.on_doubt(version.writer, 0);
             self.add_ordered(host, blob, version);
         }
     }
@@ -164,9 +164,9 @@ impl Checker {
 
     /// Whether a majority has accepted that version, or a recovery has merged it.
     pub(super) fn is_decided(&self, blob: BlobId, version: &Version) -> bool {
-        let versions = self.orders.logs.get(&version.origin).and_then(|log| log.versions.get(&blob));
+        let versions = self.orders.logs.get(&version.writer).and_then(|log| log.versions.get(&blob));
         versions.is_some_and(|versions| versions.iter().rev().any(|(_, decided)| decided == version))
-            || version.origin.is_history() && self.is_doubted(version.origin)
+            || version.writer.is_history() && self.is_doubted(version.writer)
     }
 
     /// Whether a later write has replaced that version.
@@ -177,9 +177,9 @@ impl Checker {
     /// Whether a node of that history must show `own`, the history's version, because no other version can win.
     pub(super) fn is_certain(&self, history: NodeId, blob: BlobId, own: Option<&Version>) -> bool {
         let loses = |other: &Version, own: &Version| {
-            own.dominates(other) || other.origin.timeline() < history.timeline() && other.clock.entry(history) < own.stamp
+            own.dominates(other) || other.writer.timeline() < history.timeline() && other.clock.entry(history) < own.stamp
         };
-        let mut others = self.versions_of(blob).map(|made| &made.version).filter(|other| other.origin != history);
+        let mut others = self.versions_of(blob).map(|made| &made.version).filter(|other| other.writer != history);
         !self.is_doubted(history) && others.all(|other| own.is_some_and(|own| loses(other, own)))
     }
 
@@ -227,7 +227,7 @@ impl Checker {
     }
 
     fn check_version(&self, history: NodeId, blob: BlobId, request: &Request, version: &Version) -> Result<(), &'static str> {
-        if version.origin != history || version.content != request.content {
+        if version.writer != history || version.content != request.content {
             return Err("has a version that does not say what its client said");
         }
         if self.orders.logs.get(&history).and_then(|log| log.last(blob)).is_some_and(|last| !version.dominates(last)) {
@@ -241,7 +241,7 @@ impl Checker {
             let covered = self.covered_by(blob, version).filter(|made| all || made.durable || self.is_decided(blob, &made.version));
             let winner = covered.map(|made| &made.version).collect::<Vec<_>>();
             let live = winner.iter().rev().filter(|lower| !winner.iter().rev().any(|upper| upper.dominates(lower)));
-            live.max_by_key(|live| (live.origin.timeline(), live.id())).and_then(|live| value_of(&live.content))
+            live.max_by_key(|live| (live.writer.timeline(), live.id())).and_then(|live| value_of(&live.content))
         };
         let is_modelled = self.is_certain(history, blob, self.orders.logs.get(&history).and_then(|log| log.last(blob)));
         let held = is_modelled || self.has_doubts() || [true, false].into_iter().any(|all| holds(&request.condition, winner(all)));
@@ -268,7 +268,7 @@ impl Checker {
                 .map(|_| Rejection::BucketNotEmpty),
         ];
         // The bytes of another history's version may lie behind a tombstone, and a delete removes them.
-        let has_siblings = self.versions_of(blob).any(|made| made.version.origin != history);
+        let has_siblings = self.versions_of(blob).any(|made| made.version.writer != history);
         let is_right = match verdict {
             Verdict::Written { replaced, .. } => {
                 let is_allowed = |reason: &Rejection| has_siblings && matches!(reason, Rejection::Deleted(_));

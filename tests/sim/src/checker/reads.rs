@@ -17,7 +17,7 @@ use gossip_cdn_protocol::{BlobId, NodeId, Record, Version};
 use super::Checker;
 use super::ordered::Log;
 
-/// The last visible slot of each history, by the origin of its versions.
+/// The last visible slot of each history, by the writer of its versions.
 pub(crate) type Visible = BTreeMap<NodeId, u64>;
 
 impl Log {
@@ -67,7 +67,7 @@ impl Checker {
             if let Some(missed) = base.chain(least).find(|version| !self.is_covered(*blob, record, version)) {
                 return Err(format!("is stale: it misses {} of {blob}, although slot {visible} was visible", missed.id()));
             }
-            let own = record.versions().iter().find(|version| version.origin == history).or(least);
+            let own = record.versions().iter().find(|version| version.writer == history).or(least);
             if self.is_certain(history, *blob, own) {
                 let (from, until) = log.span(*blob, record.winner()).ok_or_else(|| format!("shows a version of {blob} that has lost"))?;
                 (first, end) = (first.max(from), end.min(until));

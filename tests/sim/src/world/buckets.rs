@@ -78,7 +78,7 @@ impl World {
     pub(super) fn on_barrier(&mut self, number: usize, mut read: Box<Read>, result: Result<u64, Unavailable>) {
         match result {
             Ok(early) => {
-                read.passed = self.history_origin(number).map(|history| (history, early));
+                read.passed = self.history_writer_id(number).map(|history| (history, early));
                 self.at(self.now + read.delay, Event::Look(self.hosts[number].this_generation(), read));
             }
             Err(why) => _ = self.found.insert(read.call, Err(why)),
@@ -93,7 +93,7 @@ impl World {
         }
         let records: Vec<_> = read.blobs.iter().map(|blob| (*blob, self.record(number, *blob))).collect();
         self.note(Some(number), format_args!("answers c{}: read", read.call.0));
-        if let Some((history, _)) = read.passed.filter(|(history, _)| self.history_origin(number) == Some(*history)) {
+        if let Some((history, _)) = read.passed.filter(|(history, _)| self.history_writer_id(number) == Some(*history)) {
             self.coverage.reads += 1;
             self.checker.on_read(number, history, &read.began, &records);
         }
@@ -117,7 +117,7 @@ impl World {
         let (is_brief, key) = (self.rng.random_ratio(1, 4), self.rng.random_range(0..KEYS.len()));
         // The second bucket has one key in use, so that it is often empty.
         let (bucket, key) = if is_brief { (&STRONG[1], 0) } else { (&STRONG[0], key) };
-        let (history, age, payload) = (self.history_origin(host), usize::from(self.rng.random_ratio(1, 4)), self.fresh_payload());
+        let (history, age, payload) = (self.history_writer_id(host), usize::from(self.rng.random_ratio(1, 4)), self.fresh_payload());
         let value = |blob, age| history.and_then(|history| self.checker.value(history, blob, age));
         let (exists, seen) = (value(bucket.settings, 0).is_some(), value(bucket.keys[key], age));
         let mut wish = match self.rng.random_range(0..20) {

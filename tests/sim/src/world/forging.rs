@@ -84,17 +84,17 @@ impl Forger {
         }
     }
 
-    /// A version in the name of `origin` that covers `clock`, signed by the adversary. It is a tombstone, or refers to
+    /// A version in the name of `writer` that covers `clock`, signed by the adversary. It is a tombstone, or refers to
     /// bytes that a client may upload, with a false size.
-    fn version(&self, blob: BlobId, origin: NodeId, stamp: Stamp, mut clock: VectorClock, rng: &mut ChaCha8Rng) -> Version {
+    fn version(&self, blob: BlobId, writer: NodeId, stamp: Stamp, mut clock: VectorClock, rng: &mut ChaCha8Rng) -> Version {
         let stamp = stamp.max(Stamp(clock.greatest().0 + 1));
-        clock.include(origin, stamp);
+        clock.include(writer, stamp);
         let seed = rng.random_range(0..150);
         let content = match ClientRequest::put(None, seed, size_of(seed)).write.change {
             Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
             Change::Put(_) | Change::Configure(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => Content::Tombstone,
         };
-        let mut version = Version::new(stamp, origin, content, clock);
+        let mut version = Version::new(stamp, writer, content, clock);
         self.credentials.sign_version(blob, &mut version);
         version
     }
@@ -186,7 +186,7 @@ impl World {
         let (id, version) = match (self.rng.random_range(0..4), held.winner().cloned()) {
             (0, Some(real)) => (unused, real),
             (1, Some(real)) => {
-                let forged = forger.version(blob, real.origin, stamp, real.clock, &mut self.rng);
+                let forged = forger.version(blob, real.writer, stamp, real.clock, &mut self.rng);
                 (blob, Version { seal: real.seal, coordinator: real.coordinator, signature: real.signature, ..forged })
             }
             (2, _) => (blob, forger.version(blob, honest, stamp, held.join(), &mut self.rng)),
@@ -216,13 +216,14 @@ impl World {
         let honest = if self.settings.strong { STRONG[0].keys.choose(&mut self.rng).copied() } else { self.client.choose(&mut self.rng) };
         let blob = honest.filter(|_| self.rng.random_ratio(3, 4)).unwrap_or(wild);
         let (held, writer, stamp) = (self.pending(victim, blob), self.honest_member(victim)?.id, self.any_stamp(victim));
-        let (forger, origin, replica) = (self.forger.as_ref()?, self.history_origin(victim)?, self.hosts[victim].core.as_ref()?.history());
+        let (forger, log_id, replica) =
+            (self.forger.as_ref()?, self.history_writer_id(victim)?, self.hosts[victim].core.as_ref()?.history());
         let (history, period, adversary) = (replica.founding()?.id, replica.tail().period(), forger.adversary.id);
-        let mut version = forger.version(blob, origin, stamp, held.join(), &mut self.rng);
+        let mut version = forger.version(blob, log_id, stamp, held.join(), &mut self.rng);
         if let (Content::Payload(forged), Some(real)) = (&mut version.content, held.payloads().next()) {
             forged.kind.clone_from(&real.kind);
         }
-        let own = forger.credentials.seal(origin, (period, self.hosts[victim].now(self.now).wall), blob, &version.content);
+        let own = forger.credentials.seal(log_id, (period, self.hosts[victim].now(self.now).wall), blob, &version.content);
         let seals = [None, None, Some(own), Some(Seal { writer, ..own }), held.winner().and_then(|winner| winner.seal.as_deref().copied())];
         let seal = *seals.choose(&mut self.rng)?;
         version.seal = seal.map(Box::new);
@@ -232,7 +233,7 @@ impl World {
             0 | 1 => rumor(blob, vec![version]),
             2 => {
                 let outcome =
-                    Outcome { request: id, origin: writer, verdict: Verdict::Written { version: Box::new(version), replaced: true } };
+                    Outcome { request: id, requester: writer, verdict: Verdict::Written { version: Box::new(version), replaced: true } };
                 let batch = Batch::of(vec![ordered::Entry::Outcomes(Outcomes { period, list: vec![outcome] })]);
                 let news = News { slots: [(replica.decided() + 1, batch)].into(), ..News::default() };
                 Request::History(Box::new(HistoryCall { history, ask: Ask::Tell(news) }))
@@ -243,14 +244,14 @@ impl World {
             }),
             4 => Request::Freeze(Freeze { ancestor: Some(history), timeline: 0, is_over: false }),
             _ => {
-                let (origin, seen) = (
+                let (requester, seen) = (
                     if self.rng.random() { writer } else { adversary },
                     vec![RecordEntry { id: blob, versions: vec![version.clone()].into() }],
                 );
                 let request = WriteRequest {
                     edit: None,
                     id,
-                    origin,
+                    requester,
                     period,
                     content: version.content,
                     condition: Condition::default(),
@@ -274,8 +275,8 @@ impl World {
     fn forge_history(&mut self, victim: usize) -> Option<Request> {
         let (honest, adversary) = (self.honest_member(victim)?.id, self.forger.as_ref()?.adversary.id);
         let history = self.hosts[victim].core.as_ref()?.history();
-        let message = |origin, channel, body| {
-            let id = (1..).map(|sequence| MessageId { origin, channel, sequence }).find(|id| !history.is_delivered(*id))?;
+        let message = |sender, channel, body| {
+            let id = (1..).map(|sequence| MessageId { sender, channel, sequence }).find(|id| !history.is_delivered(*id))?;
             Some(Message { id, frontier: Frontier::default(), media_type: "a".into(), body, sent: WallTime(1) })
         };
         let forged = |channel| message(honest, channel, Body::Text("forged".into()));
@@ -292,7 +293,7 @@ impl World {
             2 => Ask::Step(Step::Start { ballot, slot }),
             3 => Ask::Step(Step::Update { ballot, slot, batch, commit: true }),
             4 => Ask::Promote(number),
-            5 => Ask::Versions(Known { slot: number, origins: [(honest, number)].into(), ..Known::default() }),
+            5 => Ask::Versions(Known { slot: number, senders: [(honest, number)].into(), ..Known::default() }),
             6 | 7 if !self.healing => Ask::HandOver(vec![message(adversary, Channel::Ordered, self.chronicle.body(victim, adversary))?]),
             _ => Ask::HandOver(vec![forged(Channel::Ordered)?]),
         };

@@ -45,9 +45,9 @@ impl Default for Ordering {
 }
 
 impl World {
-    /// The origin of the versions that a host's history decides.
-    pub(super) fn history_origin(&self, host: usize) -> Option<NodeId> {
-        self.hosts[host].core.as_ref()?.history_origin()
+    /// The writer of the versions that a host's history decides.
+    pub(super) fn history_writer_id(&self, host: usize) -> Option<NodeId> {
+        self.hosts[host].core.as_ref()?.history_writer_id()
     }
 
     /// A host asks its disk for something.
@@ -57,7 +57,8 @@ impl World {
             if let HistoryChange::Join(founding) = change {
                 let platter = host.disk.platter();
                 let strong = platter.records().filter(|(key, _)| Bucket::of(key.blob).is_some());
-                self.checker.on_founded(founding.origin(host.network), || strong.map(|(key, record)| (key.blob, record.clone())).collect());
+                self.checker
+                    .on_founded(founding.writer_id(host.network), || strong.map(|(key, record)| (key.blob, record.clone())).collect());
                 // The history that the host leaves may still decide these writes.
                 platter.pinned().for_each(|hash| self.checker.endanger(hash));
             } else if let HistoryChange::Accept(slot, accepted) = change {
@@ -93,7 +94,7 @@ impl World {
     fn on_chosen(&mut self, number: usize, Chosen { founding, slot, voters, outcomes }: Chosen) {
         self.note(None, format_args!("slot {slot} of period {} is chosen, with {} outcomes", outcomes.period, outcomes.list.len()));
         self.coverage.slots += 1;
-        self.checker.on_chosen(founding.origin(self.hosts[number].network), slot, &outcomes);
+        self.checker.on_chosen(founding.writer_id(self.hosts[number].network), slot, &outcomes);
         for (outcome, version) in outcomes.versions() {
             let Some(request) = self.checker.request(outcome.request) else { continue };
             let newest = Newest { founding, version: version.clone(), since: request.began, disks: request.disks.min(voters) };
@@ -106,7 +107,7 @@ impl World {
     pub(super) fn applied(&self, number: usize) -> Option<(NodeId, u64)> {
         let history = self.hosts[number].disk.history();
         let founding = history.founding().filter(|_| !history.is_incomplete())?;
-        Some((founding.origin(self.hosts[number].network), history.decided()))
+        Some((founding.writer_id(self.hosts[number].network), history.decided()))
     }
 
     /// Fails if a host's disk lacks a version of a slot that it has applied.
@@ -114,7 +115,7 @@ impl World {
         let (host, hasher) = (&self.hosts[number], &self.ordering.hasher);
         let platter = host.disk.platter();
         let Some(founding) = platter.history().founding().filter(|_| !host.is_hostile()) else { return };
-        let (history, slot) = (founding.origin(host.network), platter.history().decided());
+        let (history, slot) = (founding.writer_id(host.network), platter.history().decided());
         self.checker.on_visible(history, slot);
         if !platter.history().is_incomplete() {
             self.checker.on_applied(number, history, slot, |blob, version| platter.covers(hasher.key(blob), version));

@@ -231,7 +231,7 @@ impl World {
 
     fn check_written(&mut self, number: usize, written: &Written) {
         // The second disk of an ordered write has its bytes, and gets the record later.
-        let is_pinned = written.version.origin.is_history() && written.copies <= 2;
+        let is_pinned = written.version.writer.is_history() && written.copies <= 2;
         if is_pinned {
             self.on_promised(written);
         }

@@ -70,7 +70,7 @@ fn what_was_withheld_under_a_key_that_is_given_up_is_said_under_the_next_and_nev
         net.start(2);
     }
     let is = net.take_key(2);
-    let names = [Channel::Causal, Channel::Ordered].map(|channel| MessageId { origin: id(is), channel, sequence: 1 });
+    let names = [Channel::Causal, Channel::Ordered].map(|channel| MessageId { sender: id(is), channel, sequence: 1 });
     let said = BTreeSet::from(names);
     net.until("all that live have it", |net| [0, 1, is].iter().all(|place| net.histories()[*place] == said));
     assert_eq!(net.hosts[is].disk.0.kept().count(), 0);
@@ -111,7 +111,7 @@ fn what_was_withheld_under_an_earlier_key_keeps_to_its_node_whenever_that_is_kil
 fn tells_of_first(parcel: &Parcel) -> bool {
     let Parcel::Call { from: 0, call, .. } = parcel else { return false };
     let seen =
-        call.ask.each(&mut |part| if matches!(part, Part::Message(_, message) if message.id.origin == id(0)) { Err(()) } else { Ok(()) });
+        call.ask.each(&mut |part| if matches!(part, Part::Message(_, message) if message.id.sender == id(0)) { Err(()) } else { Ok(()) });
     seen.is_err() || matches!(call.ask, Ask::Step(_))
 }
 

@@ -461,7 +461,7 @@ fn an_own_message_is_taken_however_many_of_others_wait() {
     for sequence in 1..=crate::history::ordered::MAX_WAITING as u64 {
         assert!(voter.machine.on_guest(node(THIRD), message(THIRD, Channel::Ordered, sequence, &[]), Instant(0)));
     }
-    let [others, own] = [OTHER, ME].map(|origin| message(origin, Channel::Ordered, 1, &[]));
+    let [others, own] = [OTHER, ME].map(|sender| message(sender, Channel::Ordered, 1, &[]));
     assert!(!voter.machine.on_guest(node(OTHER), others, Instant(0)), "another's is left to who hands it over");
     voter.machine.on_message(own.clone(), Instant(0));
     assert!(voter.machine.known(own.id).is_some());

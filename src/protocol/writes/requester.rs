@@ -1,4 +1,4 @@
-//! The origin's part of an ordered write: pins the bytes here and at a second node, submits the request, and answers
+//! The requester's part of an ordered write: pins the bytes here and at a second node, submits the request, and answers
 //! the client when the outcome is in this node's store.
 //!
 //! 1. A request leaves only when both pins are durable. One disk is enough if the network keeps one copy, or if this
@@ -83,7 +83,7 @@ struct Client {
 
 /// The clients of this node's ordered writes.
 #[derive(Debug, Default)]
-pub(super) struct Origin {
+pub(super) struct Requester {
     clients: BTreeMap<ClientCall, Client>,
     by_request: BTreeSet<(RequestId, ClientCall)>,
     waiting: Vec<ClientCall>,
@@ -120,7 +120,8 @@ impl Client {
     }
 }
 
-/// The name of a client's request. It covers the change, so a name that comes again with other bytes is another request.
+/// The name of a client's request. It covers the change, so a name that comes again with other bytes is another
+/// request.
 fn name_of(name: &str, change: &Change) -> Uuid {
     Uuid::from_bytes(ContentHash::of(format!("{change} {name}").as_bytes()).tag())
 }
@@ -132,7 +133,7 @@ impl RequestId {
     }
 }
 
-impl Origin {
+impl Requester {
     pub(super) fn has_clients(&self) -> bool {
         !self.clients.is_empty()
     }
@@ -177,7 +178,7 @@ impl Origin {
             }
             (Err(error), _) => return Ok(Err(error)),
         };
-        let request = WriteRequest { id, origin: cx.me(), period: 0, content, condition, bucket, seen: vec![], seal: None, edit };
+        let request = WriteRequest { id, requester: cx.me(), period: 0, content, condition, bucket, seen: vec![], seal: None, edit };
         let extension = second_node::extension(&request.content);
         let (copies, until, attempts) = ((write.copies, write.timeout), cx.now.instant + TIMEOUT, BTreeMap::new());
         let client = Client { request, copies, stage: Stage::Waiting, until, extension, has_left: false, attempts };
@@ -330,7 +331,7 @@ impl Origin {
         let has_voting_guest =
             || cx.members.others().map(|(member, _)| member).chain([cx.members.me()]).any(|member| member.is_voting_guest());
         // The seal of an edit would let a guest delete the key.
-        let sealer = cx.credentials.filter(|_| edit.is_none() && has_voting_guest()).zip(cx.history_origin());
+        let sealer = cx.credentials.filter(|_| edit.is_none() && has_voting_guest()).zip(cx.history_writer_id());
         let seal = sealer.map(|(credentials, history)| credentials.seal(history, (*period, cx.now.wall), id.blob, content));
         if !client.has_left {
             client.until = cx.now.instant + TIMEOUT;
@@ -396,10 +397,10 @@ fn why_late(cx: &Context<'_, impl Store>) -> Unavailable {
 
 /// The durable versions of a request's blob and settings that this history did not write.
 fn seen(cx: &Context<'_, impl Store>, request: &WriteRequest) -> Result<Vec<RecordEntry>, StoreError> {
-    let (mut seen, history) = (Vec::new(), cx.history_origin());
+    let (mut seen, history) = (Vec::new(), cx.history_writer_id());
     for id in std::iter::once(request.id.blob).chain(request.bucket).filter(|_| !cx.history.is_only_voter()) {
         let record = cx.records.store().record(cx.records.key(id))?.unwrap_or_default();
-        let versions: Vec<_> = record.versions().iter().filter(|version| Some(version.origin) != history).cloned().collect();
+        let versions: Vec<_> = record.versions().iter().filter(|version| Some(version.writer) != history).cloned().collect();
         seen.extend((!versions.is_empty()).then(|| RecordEntry { id, versions: versions.into() }));
     }
     Ok(seen)

@@ -1,12 +1,13 @@
 //! Finds a second node that takes the bytes of an ordered write, and asks another one if it fails or is slow.
 //!
-//! The origin prefers trusted nodes, then keepers of the payload, then nodes in another zone, then near ones. Small
-//! payloads for the same node share a call. A large one has its own, which the origin repeats while the transfer runs.
+//! The requester prefers trusted nodes, then keepers of the payload, then nodes in another zone, then near ones. Small
+//! payloads for the same node share a call. A large one has its own, which the requester repeats while the transfer
+//! runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Origin, Stage, TIMEOUT};
+use super::{Requester, Stage, TIMEOUT};
 use crate::calls::ClientCall;
 use crate::io::WriteError;
 use crate::model::ids::NodeId;
@@ -64,7 +65,7 @@ pub(super) fn is_needless(cx: &Context<'_, impl Store>, size: u64) -> bool {
     cx.placement.eligible_peers(cx.members, size).is_empty()
 }
 
-impl Origin {
+impl Requester {
     /// Makes the calls that are due.
     pub(super) fn ask_second_nodes(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let Some(history) = cx.history_id() else { return self.to_ask.clear() };
