@@ -26,7 +26,7 @@ const CLIENT_CRATES: &[&str] = &["client", "platform", "schema", "model"];
 const BOOTSTRAP_CRATES: &[&str] = &["server", "platform", "schema", "protocol", "model"];
 /// The top-level modules of the protocol core, from top to bottom. A module may use its own layer and lower layers.
 const CORE_MODULES: &[&[&str]] =
-    &[&["node"], &["writes"], &["placement"], &["sync"], &["membership"], &["io", "wire", "store"], &["history"], &["calls", "schedule"]];
+    &[&["node"], &["writes"], &["placement"], &["sync"], &["membership"], &["io", "wire", "store"], &["log"], &["calls", "schedule"]];
 
 /// Words that standard terms have replaced, and the folder in which each is retired. `_` separates two words.
 const RETIRED: &[(&str, &str)] = &[
@@ -36,7 +36,7 @@ const RETIRED: &[(&str, &str)] = &[
     ("src/store/", "settle settled settling base card"),
     ("src/protocol/", "token site spread facts letter letters seats seating talk speaking hearing telling"),
     ("src/model/", "token spread facts letter letters seats seating talk speaking hearing telling"),
-    ("src/protocol/history", "settle settled settling guests"),
+    ("src/protocol/log", "settle settled settling guests"),
     ("src/http/", "stage way reach pass allowance heads"),
     ("src/service/", "way reach pass allowance"),
 ];

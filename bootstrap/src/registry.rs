@@ -13,9 +13,9 @@
 //!    member that has been silent longest. If all members are alive, a new node is told about other members but is not
 //!    stored.
 //! 4. New claims, deaths and departures must be written to disk, and `unsaved` tracks them. Renewals are not written.
-//! 5. The registry chooses one member to create the message history (the consensus log): the first member that offers
-//!    to do so. No member is chosen if one already has a history. The registry chooses again only if the chosen member
-//!    dies or leaves before any member has reported a history.
+//! 5. The registry chooses one member to create the log: the first member that offers to do so. No member is chosen if
+//!    one already has a log. The registry chooses again only if the chosen member dies or leaves before any member has
+//!    reported a log.
 //! 6. Timeouts use this process's monotonic clock, so a jump of the wall clock does not affect them. After a restart,
 //!    every member's timeout starts again.
 
@@ -63,7 +63,7 @@ pub struct Saved {
 pub struct Unsaved {
     /// Members with their new rows; `None` removes the row.
     pub members: Vec<(NodeId, Option<Saved>)>,
-    /// The member that is named to found the message history, if any.
+    /// The member that is named to found the log, if any.
     pub founder: Option<NodeId>,
 }
 
@@ -121,7 +121,7 @@ impl Entry {
 #[derive(Debug)]
 pub struct Registry {
     members: BTreeMap<NodeId, Entry>,
-    /// The member that was named, or the first that reported a history.
+    /// The member that was named, or the first that reported a log.
     founder: Option<NodeId>,
     /// Members whose rows on disk are out of date.
     unsaved: BTreeSet<NodeId>,
@@ -156,7 +156,7 @@ impl Registry {
             return Taken::Unremembered;
         }
         let mut exchanges = self.members.remove(&id).map(|held| held.exchanges).unwrap_or_default();
-        let Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, history, may_found: _ } = join;
+        let Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, log, may_found: _ } = join;
         remember_exchanges(&mut exchanges, now, exchanged);
         let (version, blobs) = program.map(|program| (program.version, program.blobs)).unzip();
         let report = Report {
@@ -168,7 +168,7 @@ impl Registry {
             payload_bytes: Some(payload_bytes),
             wanted: Some(wanted),
             messages: Some(messages),
-            history,
+            history: log,
             root: Some(root.to_string()),
             unready: None,
             reported: Some(rfc3339(now.wall)),
@@ -181,20 +181,20 @@ impl Registry {
         taken
     }
 
-    /// Whether the sender of `join` is to found the message history.
+    /// Whether the sender of `join` is to found the log.
     pub fn names(&mut self, now: Instant, join: &Join, taken: Taken) -> bool {
         let remembered = !matches!(taken, Taken::Stale | Taken::Unremembered);
-        // The named member was lost before another one joined its history.
+        // The named member was lost before another one joined its log.
         let is_lost = |founder: NodeId| self.members.get(&founder).is_some_and(|held| !held.state(now).is_live());
         if self.founder.is_some_and(is_lost) && self.members.values().all(|held| held.report.history.is_none()) {
             self.founder = None;
         }
-        if self.founder.is_none() && remembered && (join.history.is_some() || join.may_found) {
+        if self.founder.is_none() && remembered && (join.log.is_some() || join.may_found) {
             self.founder = Some(join.member.id);
             self.unsaved.insert(join.member.id);
         }
-        // An answer may have been lost, so the named member is told again until it belongs to a history.
-        self.founder == Some(join.member.id) && join.history.is_none()
+        // An answer may have been lost, so the named member is told again until it belongs to a log.
+        self.founder == Some(join.member.id) && join.log.is_none()
     }
 
     /// The members to introduce to `asking`: the claim about itself if it differs, then live members, then others. If
@@ -320,7 +320,7 @@ mod tests {
     fn claim(member: &Member) -> Join {
         let (root, exchanged) = (Root::default(), BTreeSet::new());
         let (member, program) = (member.clone(), None);
-        Join { member, records: 1, payload_bytes: 2, root, wanted: 0, messages: 0, program, exchanged, history: None, may_found: false }
+        Join { member, records: 1, payload_bytes: 2, root, wanted: 0, messages: 0, program, exchanged, log: None, may_found: false }
     }
 
     fn registry() -> Registry {
@@ -352,8 +352,8 @@ mod tests {
     #[test]
     fn the_first_that_may_is_named_founder_until_it_has_a_history_and_nobody_after_it() {
         let mut registry = registry();
-        let mut asks = |number, history, may_found| {
-            let join = Join { history, may_found, ..claim(&member(number)) };
+        let mut asks = |number, log, may_found| {
+            let join = Join { log, may_found, ..claim(&member(number)) };
             let taken = registry.join(at(0), join.clone());
             registry.names(at(0).instant, &join, taken)
         };
@@ -375,15 +375,15 @@ mod tests {
 
     #[test]
     fn a_founder_that_is_lost_before_anybody_has_a_history_is_replaced() {
-        for (history, is_replaced) in [(None, true), (Some(Uuid::from_u128(1)), false)] {
+        for (log, is_replaced) in [(None, true), (Some(Uuid::from_u128(1)), false)] {
             let mut registry = registry();
-            let mut asks = |number, second, history| {
-                let join = Join { history, may_found: true, ..claim(&member(number)) };
+            let mut asks = |number, second, log| {
+                let join = Join { log, may_found: true, ..claim(&member(number)) };
                 let taken = registry.join(at(second), join.clone());
                 registry.names(at(second).instant, &join, taken)
             };
             assert!(asks(1, 0, None));
-            assert!(!asks(2, 14, history), "it may come back");
+            assert!(!asks(2, 14, log), "it may come back");
             assert_eq!(asks(3, 15, None), is_replaced);
             assert!(!asks(1, 16, None) || !is_replaced, "it comes back and joins the others");
         }
@@ -392,8 +392,8 @@ mod tests {
     #[test]
     fn where_somebody_has_a_history_nobody_is_named() {
         let mut registry = registry();
-        let mut asks = |number, history| {
-            let join = Join { history, may_found: history.is_none(), ..claim(&member(number)) };
+        let mut asks = |number, log| {
+            let join = Join { log, may_found: log.is_none(), ..claim(&member(number)) };
             let taken = registry.join(at(0), join.clone());
             registry.names(at(0).instant, &join, taken)
         };

@@ -14,7 +14,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_platform::file::publish;
-use gossip_cdn_protocol::history::disk::Founding;
+use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_service::messages::describe;
 use gossip_cdn_store::Store;
 use tokio::sync::watch;
@@ -38,7 +38,7 @@ pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<
 
 /// Writes the missing files of the histories that the node has left. Blocks.
 pub(crate) fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
-    let left = store.histories_set_aside().map_err(io::Error::other)?;
+    let left = store.logs_set_aside().map_err(io::Error::other)?;
     left.into_iter().filter(|(_, size)| size.messages > 0).try_for_each(|(founding, _)| save(store, dir, founding))
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<
 fn write_messages(store: &Store, founding: Founding, file: &mut impl Write) -> io::Result<u64> {
     let (me, mut after, mut count) = (store.identity().id, 0, 0);
     loop {
-        let page = store.history_of(founding.id).and_then(|history| history.map_or(Ok(Vec::new()), |history| history.page(after, PAGE)));
+        let page = store.log_of(founding.id).and_then(|history| history.map_or(Ok(Vec::new()), |history| history.page(after, PAGE)));
         let page = page.map_err(io::Error::other)?;
         let Some((last, _)) = page.last() else { return Ok(count) };
         after = last.index;

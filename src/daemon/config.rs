@@ -28,7 +28,7 @@ pub use flags::NodeArgs;
 use flags::read_file;
 use gossip_cdn_cache::OriginConfig;
 use gossip_cdn_platform::admin_key::AdminKey;
-use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
+use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
 use gossip_cdn_protocol::model::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::model::object;

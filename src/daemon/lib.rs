@@ -590,8 +590,8 @@ fn wall() -> gossip_cdn_protocol::WallTime {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::history::message::{Body, Channel};
     use gossip_cdn_protocol::io::{Barrier, Say};
+    use gossip_cdn_protocol::log::message::{Body, Channel};
 
     use super::*;
 
@@ -626,7 +626,7 @@ mod tests {
         node.driver.barrier(Barrier::Read).await.unwrap();
         let (body, wait) = (Body::Text("hello".into()), Some(Duration::from_secs(60)));
         node.driver.say(Say { channel: Channel::Ordered, media_type: "text/plain".into(), body, wait }).await.unwrap();
-        let left = node.driver.status().await.unwrap().history.founding.unwrap();
+        let left = node.driver.status().await.unwrap().log.founding.unwrap();
         assert!(node.driver.recover().await.unwrap().succeeds(&left));
         let path = dir.path().join(format!("messages-{}.jsonl", left.id));
         let saved = async {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::clock;
-use gossip_cdn_protocol::history::disk::HistoryStore as _;
+use gossip_cdn_protocol::log::disk::LogStore as _;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
 use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PREVIOUS, piece_path};
 use gossip_cdn_schema::plural::counted;

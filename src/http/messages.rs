@@ -8,8 +8,8 @@ use actix_web::http::{StatusCode, header};
 use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post, put};
 use futures_util::StreamExt as _;
-use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY};
 use gossip_cdn_protocol::io::Say;
+use gossip_cdn_protocol::log::message::{Body, Channel, MAX_BODY};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse};
 use gossip_cdn_server::body::Body as Incoming;
@@ -173,7 +173,7 @@ pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>)
 pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let bad = |_| Error::Invalid("bad-name", "The history id must be a GUID. See `history.apart` in /status.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
-    service.adopt_history(id).await?;
+    service.adopt_log(id).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

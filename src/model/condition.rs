@@ -115,7 +115,7 @@ pub enum Rejection {
     /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
     StampsExhausted,
     /// So many nodes wrote this blob that its record would exceed [`crate::record::MAX_BYTES`].
-    HistoryTooLong,
+    ClockTooLong,
     /// A retention or a legal hold protects the version.
     Locked,
     /// The GUID is that of an archived version, which only an edit of its key may change.

@@ -70,8 +70,8 @@ bugs! {
     HeldEarly = "held-early",
     /// Every node that has a message counts for a majority, voter or not.
     LearnerCounted = "learner-counted",
-    /// A node treats a call of another history as one of its own.
-    HistoriesMerged = "histories-merged",
+    /// A node treats a call of another log as one of its own.
+    LogsMerged = "logs-merged",
     /// An epoch is changed before it is sealed.
     UnsealedEpoch = "unsealed-epoch",
     /// Acknowledgements of one epoch count for a majority of another.
@@ -104,14 +104,14 @@ bugs! {
     VersionUnchecked = "version-unchecked",
     /// A node takes a guest's version of another owner's blob.
     OwnerUnchecked = "owner-unchecked",
-    /// A node believes what a guest without the right to vote says of the history.
+    /// A node believes what a guest without the right to vote says of the log.
     ReaderBelieved = "reader-believed",
     /// The ack of each node of a guest counts.
     GuestCountedTwice = "guest-counted-twice",
     /// A node asks for a payload only with the sizes that it remembers.
     FirstSizeKept = "first-size-kept",
     /// Stamps decide between an ordered write and a concurrent plain one.
-    HistoryOutranked = "history-outranked",
+    LogOutranked = "log-outranked",
     /// A guest's request to write another owner's blob counts.
     ProposerUnchecked = "proposer-unchecked",
     /// A version from a guest's coordinator counts without a check of its writer's signature.
@@ -162,7 +162,7 @@ bugs! {
     SlotAtEnd = "slot-at-end",
     /// Stamps decide between concurrent versions of two timelines.
     TimelineUnranked = "timeline-unranked",
-    /// A node goes on in its history although it knows of a later timeline.
+    /// A node goes on in its log although it knows of a later timeline.
     TimelineUnfenced = "timeline-unfenced",
     /// A recovery merges accepted batches for slots that a survivor has applied.
     RecoveryMergesLostBatch = "recovery-merges-lost-batch",

@@ -155,7 +155,7 @@ impl Record {
 
 /// The order of versions: the winner is the greatest.
 fn rank(version: &Version) -> (Option<u16>, VersionId, &Content, &VectorClock) {
-    let timeline = version.writer.timeline().filter(|_| !is_planted(Bug::HistoryOutranked));
+    let timeline = version.writer.timeline().filter(|_| !is_planted(Bug::LogOutranked));
     (timeline.map(|timeline| if is_planted(Bug::TimelineUnranked) { 0 } else { timeline }), version.id(), &version.content, &version.clock)
 }
 

@@ -64,7 +64,7 @@ text_serde!(VersionId);
 pub struct Version {
     /// When it was written, on the hybrid clock of its writer.
     pub stamp: Stamp,
-    /// The node that wrote it, or the history if it was an ordered write.
+    /// The node that wrote it, or the log if it was an ordered write.
     pub writer: NodeId,
     /// What was written.
     pub content: Content,

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 pub use self::writes::{Barrier, RecoverError, Unavailable, Write, WriteError, Written};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Target, TransferId};
-use crate::history::chain::Fork;
-use crate::history::conflict::Conflict;
-use crate::history::disk::{Founding, Order, Place};
-use crate::history::epoch::Epoch;
-use crate::history::message::{Body, Channel, MessageId};
-use crate::history::outcome::PinChange;
-use crate::history::replica::Full;
-use crate::history::transaction::Transaction;
+use crate::log::chain::Fork;
+use crate::log::conflict::Conflict;
+use crate::log::disk::{Founding, Order, Place};
+use crate::log::epoch::Epoch;
+use crate::log::message::{Body, Channel, MessageId};
+use crate::log::outcome::PinChange;
+use crate::log::replica::Full;
+use crate::log::transaction::Transaction;
 use crate::model::admission::{Expulsion, NotAdmitted};
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
@@ -162,8 +162,8 @@ pub struct Persist {
     pub keeping: Vec<(ContentHash, KeepingChange)>,
     /// The whole ledger of access keys, if it changed.
     pub ledger: Option<Ledger>,
-    /// Changes of the message history, in this order.
-    pub history: Vec<crate::history::disk::HistoryChange>,
+    /// Changes of the log, in this order.
+    pub log: Vec<crate::log::disk::LogChange>,
     /// Changes of the pins that keep the bytes of undecided writes, in this order.
     pub pins: Vec<PinChange>,
     /// Nothing waits for this persist alone. It may go to the disk some milliseconds later, together with the next
@@ -242,8 +242,8 @@ pub enum Command {
     Ledger(LedgerChange),
     /// Add a message to the history.
     Say(Say),
-    /// Leave this node's history and join that one, to which another node belongs.
-    AdoptHistory(uuid::Uuid),
+    /// Leave this node's log and join that one, to which another node belongs.
+    AdoptLog(uuid::Uuid),
     /// Forget that member, which is dead or has left, because it will not come back.
     Forget(NodeId),
     /// Expel a member from this closed network, whatever its state, or all nodes of its owner.
@@ -255,14 +255,14 @@ pub enum Command {
     Leave,
 }
 
-/// A message for the history.
+/// A message for the log.
 #[derive(Debug, Clone)]
 pub struct Say {
     /// How it is ordered among others.
     pub channel: Channel,
     /// Media type of its body.
     pub media_type: String,
-    /// Its body, at most [`crate::history::message::MAX_BODY`] bytes.
+    /// Its body, at most [`crate::log::message::MAX_BODY`] bytes.
     pub body: Body,
     /// How long the client waits until the message is delivered here; `None` if it does not wait.
     pub wait: Option<Duration>,
@@ -292,7 +292,7 @@ pub enum Standing {
 /// Why a message was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SayError {
-    /// Too many messages wait to be delivered, or the node is joining a history.
+    /// Too many messages wait to be delivered, or the node is joining a log.
     Full(Full),
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
@@ -300,10 +300,10 @@ pub enum SayError {
     Store(StoreError),
 }
 
-/// Why another history was not adopted.
+/// Why another log was not adopted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdoptError {
-    /// This node has met no node of that history.
+    /// This node has met no node of that log.
     Unknown,
     /// This node belongs to it already.
     Current,
@@ -322,7 +322,7 @@ pub enum Reply {
     Write(Result<Written, WriteError>),
     /// To [`Command::Barrier`]: [`Counters::early_versions`] when the barrier began.
     Barrier(Result<u64, Unavailable>),
-    /// To [`Command::Recover`]: this node belongs to that new history, durably.
+    /// To [`Command::Recover`]: this node belongs to that new log, durably.
     Recover(Result<Founding, RecoverError>),
     /// To [`Command::MakeVisible`]: whether all of these members have said so.
     Visible(bool),
@@ -343,8 +343,8 @@ pub enum Reply {
     Ledger(Result<(), LedgerError>),
     /// To [`Command::Say`].
     Say(Result<Said, SayError>),
-    /// To [`Command::AdoptHistory`]: done, durably.
-    AdoptHistory(Result<Founding, AdoptError>),
+    /// To [`Command::AdoptLog`]: done, durably.
+    AdoptLog(Result<Founding, AdoptError>),
     /// To [`Command::Forget`] and [`Command::Expel`]: the new claim, durable here, which now spreads.
     Forget(Result<Member, ForgetError>),
     /// To [`Command::Conclude`].
@@ -424,20 +424,20 @@ pub struct Status {
     pub bootstraps: BTreeMap<String, Option<bool>>,
     /// Counters since the start.
     pub counters: Counters,
-    /// The message history.
-    pub history: HistoryStatus,
+    /// The log.
+    pub log: LogStatus,
     /// Misbehaviour by sender and kind.
     pub misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
 }
 
-/// The status of a node's message history.
+/// The status of a node's log.
 #[derive(Debug, Clone, PartialEq)]
-pub struct HistoryStatus {
-    /// The history that this node belongs to; `None` before it joined any.
+pub struct LogStatus {
+    /// The log that this node belongs to; `None` before it joined any.
     pub founding: Option<Founding>,
-    /// Other histories that this node met. Neither they nor this node's history yields.
+    /// Other logs that this node met. Neither they nor this node's log yields.
     pub apart: Vec<Founding>,
-    /// Live nodes of this history that have another batch in a slot.
+    /// Live nodes of this log that have another batch in a slot.
     pub forks: Vec<Fork>,
     /// The voters.
     pub epoch: Epoch,
@@ -457,7 +457,7 @@ pub struct HistoryStatus {
     pub lacks_records: bool,
     /// Whether it has looked in vain for a node that is complete. Only a recovery helps if none returns.
     pub has_no_source: bool,
-    /// Whether a trusted node belongs to another history that takes precedence. Ordered requests are then refused.
+    /// Whether a trusted node belongs to another log that takes precedence. Ordered requests are then refused.
     pub is_superseded: bool,
     /// Whether the disk has room to apply further slots.
     pub has_room: bool,
@@ -623,14 +623,14 @@ pub enum Event {
     Expelled,
     /// The address of the first node answered with the id of the second.
     AddressTaken(NodeId, NodeId),
-    /// A message of the history was delivered, durably.
+    /// A message of the log was delivered, durably.
     Delivered(Place),
-    /// This node belongs to that history now.
-    HistoryJoined(Founding),
-    /// That node belongs to another history, and the two have not become one by themselves.
-    HistoriesApart(NodeId, Founding),
+    /// This node belongs to that log now.
+    LogJoined(Founding),
+    /// That node belongs to another log, and the two have not become one by themselves.
+    LogsApart(NodeId, Founding),
     /// This node found that another one has another batch in a slot, or learned more about it.
-    HistoryForked(Fork),
+    LogForked(Fork),
     /// A member's heartbeats have stopped, so this node calls it at once.
     Silent(NodeId),
 }

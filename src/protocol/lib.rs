@@ -43,13 +43,13 @@
 //! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, catch-up, read-after-write |
 //! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys |
 //! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |
-//! | [`history`] | the message log: causal broadcast and Multi-Paxos |
+//! | [`log`] | the replicated log: causal broadcast and Multi-Paxos |
 //! | [`calls`], `schedule` | the ids that match results to requests; a queue of deadlines |
 //! | [`model`] | a crate of its own, with plain values: ids, clocks, versions, records, members, access keys, the layout |
 
 pub mod calls;
-pub mod history;
 pub mod io;
+pub mod log;
 pub mod membership;
 pub mod node;
 pub mod placement;

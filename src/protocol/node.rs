@@ -19,7 +19,7 @@ mod apart;
 mod commands;
 mod compatibility;
 mod guests;
-mod history;
+mod log;
 mod membership;
 mod peers;
 mod placement;
@@ -42,13 +42,13 @@ use rand::rngs::ChaCha8Rng;
 use self::membership::ending;
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
-use crate::history::conflict::Conflict;
-use crate::history::replica::{HistoryPurpose, Replica};
-use crate::history::tail::Retention;
 use crate::io::{
     AdoptError, CallError, Command, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, RecoverError,
     Refusal, Reply, SayError, Unavailable, WriteError, Written,
 };
+use crate::log::conflict::Conflict;
+use crate::log::replica::{LogPurpose, Replica};
+use crate::log::tail::Retention;
 use crate::membership::Membership;
 use crate::membership::allowance::Allowances;
 use crate::membership::contacts::Contacts;
@@ -66,7 +66,7 @@ use crate::model::layout::{LayoutError, PlacementConfig};
 use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::stamp::HybridClock;
 use crate::model::time::{Instant, Now};
-use crate::node::history::HistoryClients;
+use crate::node::log::LogClients;
 use crate::placement::Placement;
 use crate::placement::acks::{Copies, Owed};
 use crate::placement::transfer::Transfers;
@@ -96,11 +96,11 @@ pub struct Config {
     pub heartbeats: bool,
     /// How this node takes part in placement.
     pub placement: PlacementConfig,
-    /// Whether to found a message history if this node belongs to none.
+    /// Whether to found a log if this node belongs to none.
     pub found: bool,
-    /// The operator named no bootstrap node. So this node may found a history when a request needs one.
+    /// The operator named no bootstrap node. So this node may found a log when a request needs one.
     pub standalone: bool,
-    /// Most nodes that vote on messages; up to [`crate::history::epoch::MAX_VOTERS`].
+    /// Most nodes that vote on messages; up to [`crate::log::epoch::MAX_VOTERS`].
     pub voters: usize,
     /// Whether this node seeks a vote. A machine that is often asleep should not.
     pub votes: bool,
@@ -121,7 +121,7 @@ impl Config {
             placement: PlacementConfig::default(),
             found: false,
             standalone: false,
-            voters: crate::history::epoch::MAX_VOTERS,
+            voters: crate::log::epoch::MAX_VOTERS,
             votes: true,
             retention: Retention::default(),
             credentials: None,
@@ -151,7 +151,7 @@ enum Purpose {
     Grants(NodeId),
     Holds(NodeId, ClientCall),
     Placement(NodeId, crate::placement::PlacementPurpose),
-    History(NodeId, HistoryPurpose),
+    Log(NodeId, LogPurpose),
     Write(NodeId, WritePurpose),
     /// For the catch-up with that number.
     CatchUp(NodeId, u64),
@@ -225,9 +225,9 @@ pub struct Node<S> {
     membership: Membership,
     contacts: Contacts,
     ledger: Ledger,
-    history: Replica,
-    /// Persists and clients' answers that follow from the history and are not finished.
-    history_clients: HistoryClients,
+    log: Replica,
+    /// Persists and clients' answers that follow from the log and are not finished.
+    log_clients: LogClients,
     /// See [`Config::standalone`].
     standalone: bool,
     /// See [`Config::votes`].
@@ -235,8 +235,8 @@ pub struct Node<S> {
     started: Instant,
     writes: Writes,
     repair: recovery::Repair,
-    /// Failed calls about the history that the replica has not heard of yet.
-    unanswered: Vec<(NodeId, HistoryPurpose)>,
+    /// Failed calls about the log that the replica has not heard of yet.
+    unanswered: Vec<(NodeId, LogPurpose)>,
     uniqueness: Uniqueness,
     /// Why this core gives up its identity. It ends as soon as all its persists are on disk.
     renounced: Option<Conflict>,
@@ -315,12 +315,8 @@ impl<S: Store> Node<S> {
         let relays = own.first().map_or(vec![], |own| own.relays().to_vec());
         let me = if let Some(credentials) = &config.credentials { credentials.sign_claim_with(me, relays) } else { me };
         Ok(Self {
-            history: Replica::new(me.id, config.voters, store.history(), now.instant)?.with(config.votes, config.retention),
-            history_clients: HistoryClients::new(
-                config.found && me.may_vote(),
-                config.bootstraps.is_empty() && introduced.is_empty(),
-                now.instant,
-            ),
+            log: Replica::new(me.id, config.voters, store.log(), now.instant)?.with(config.votes, config.retention),
+            log_clients: LogClients::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
             // With fewer voters, two founders could each be a majority of their own.
             standalone: config.standalone && config.voters >= 3,
             votes: config.votes,
@@ -422,7 +418,7 @@ impl<S: Store> Node<S> {
             Some(conflict) => self.wind_up(now, input, &ending(conflict), out),
             None => self.take(now, input, out).and_then(|()| self.work(now, out)),
         };
-        if let Err(error) = done.and_then(|()| self.write_history(now, out)) {
+        if let Err(error) = done.and_then(|()| self.write_log(now, out)) {
             self.fail(error, out);
         }
         self.end_identity(out);
@@ -437,8 +433,8 @@ impl<S: Store> Node<S> {
             return None;
         }
         let timers = [
-            self.history.deadline(),
-            self.history_clients.deadline(),
+            self.log.deadline(),
+            self.log_clients.deadline(),
             self.writes.deadline(),
             self.repair_deadline(),
             self.membership.deadline(),
@@ -490,7 +486,7 @@ impl<S: Store> Node<S> {
             return Err(error);
         }
         self.records.on_persisted(persist_id, &after.keys);
-        self.on_history_persisted(now, persist_id, out)?;
+        self.on_log_persisted(now, persist_id, out)?;
         self.writes.on_persisted(persist_id);
         self.answer_visibility_waits(&after.keys, out)?;
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
@@ -527,7 +523,7 @@ impl<S: Store> Node<S> {
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
     fn end(&mut self, error: StoreError, told: Output, out: &mut Outbox) {
         let is_key_taken = matches!(told, Output::IdentityTaken(_));
-        self.history_clients.stop(&error, is_key_taken, out);
+        self.log_clients.stop(&error, is_key_taken, out);
         self.stop_writes(&if is_key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) }, out);
         for (persist_id, after) in std::mem::take(&mut self.after) {
             after.fail(&error, out);
@@ -612,7 +608,7 @@ impl<S: Store> Node<S> {
     pub fn check(&self) {
         self.membership.check();
         self.contacts.check();
-        self.history.check();
+        self.log.check();
         self.lan.iter().for_each(Lan::check);
         self.probes.check();
         self.callbacks.check();
@@ -653,9 +649,7 @@ fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out:
         Command::Ledger(_) => Reply::Ledger(Err(LedgerError::Store(error.clone()))),
         Command::Introduce(_) => Reply::Introduce(Err(CallError::Refused(error.to_string()))),
         Command::Say(_) => Reply::Say(Err(if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) })),
-        Command::AdoptHistory(_) => {
-            Reply::AdoptHistory(Err(if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) }))
-        }
+        Command::AdoptLog(_) => Reply::AdoptLog(Err(if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) })),
         Command::Forget(_) | Command::Expel(..) => Reply::Forget(Err(ForgetError::Store(error.clone()))),
         Command::Conclude => Reply::Concluded,
         Command::Leave => Reply::Left,

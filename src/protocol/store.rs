@@ -6,8 +6,8 @@
 
 pub mod memory;
 
-use crate::history::disk::HistoryStore;
-use crate::history::outcome::Pin;
+use crate::log::disk::LogStore;
+use crate::log::outcome::Pin;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
@@ -132,6 +132,6 @@ pub trait Store {
     /// Whether a committed key of that bucket, other than its settings, is live or has an archived version.
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError>;
 
-    /// The message history.
-    fn history(&self) -> &dyn HistoryStore;
+    /// The log.
+    fn log(&self) -> &dyn LogStore;
 }

@@ -8,8 +8,8 @@
 //! | `c` | cluster | | `m` | fingerprint of the member list |
 //! | `n` | node id of the sender, in answers | | `b` | the message itself |
 //! | `i` | incarnation of the sender | | `s` | number of a sketch kept for the peer |
-//! | `o` | the sender is occupied, so send no sketch | | `f` | fingerprint of the message history |
-//! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of keys |
+//! | `o` | the sender is occupied, so send no sketch | | `f` | fingerprint of the log |
+//! | `h` | the log, and whether it is young | | `g` | fingerprint of the ledger of keys |
 //! | `l` | fingerprint of the layout | | | |
 //!
 //! The table uses these terms:
@@ -18,7 +18,7 @@
 //!   way.
 //! - A *sketch* is the invertible Bloom lookup table of a node's records.
 //! - A node is *occupied* while it reconciles with another peer or copies a snapshot.
-//! - A history is *young* if nothing has been decided or delivered in it.
+//! - A log is *young* if nothing has been decided or delivered in it.
 //! - The *layout* holds the replication settings and the nodes' capacities.
 //! - The *ledger* lists the issued access keys and the revocations.
 //!
@@ -212,9 +212,9 @@ pub enum BodyError {
     /// A member breaks a rule.
     #[error("{0}")]
     Member(#[from] crate::model::member::MemberError),
-    /// A message of the history breaks a rule.
+    /// A message of the log breaks a rule.
     #[error("{0}")]
-    History(#[from] crate::history::message::MessageError),
+    Log(#[from] crate::log::message::MessageError),
     /// A number that no node can have reached.
     #[error("{0}")]
     Number(#[from] BeyondHorizon),
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn an_idle_exchange_is_small_and_reads_back() {
         let digest =
-            envelope(Digest { root: Root { sum: u128::MAX, count: 10_000_000 }, members: 7, history: Some(u64::MAX), occupied: false });
+            envelope(Digest { root: Root { sum: u128::MAX, count: 10_000_000 }, members: 7, log: Some(u64::MAX), occupied: false });
         let json = serde_json::to_string(&digest).expect("serialises");
         assert!(json.len() <= 200, "{json}");
         assert_eq!(serde_json::from_str::<Envelope<Digest>>(&json).expect("reads"), digest);

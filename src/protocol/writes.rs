@@ -41,9 +41,9 @@ use self::pins::Pins;
 use self::queue::Queue;
 use self::requester::Requester;
 use crate::calls::{ClientCall, PeerCall, PersistId, Target, TransferId};
-use crate::history::outcome::{Outcomes, Pin, PinChange, RequestId};
-use crate::history::replica::Replica;
 use crate::io::{Barrier, Counters, FetchError, Outbox, Output, Unavailable, Write, WriteError, Written};
+use crate::log::outcome::{Outcomes, Pin, PinChange, RequestId};
+use crate::log::replica::Replica;
 use crate::membership::Membership;
 use crate::model::admission::Credentials;
 use crate::model::error::StoreError;
@@ -77,7 +77,7 @@ pub(crate) struct Context<'a, S> {
     /// `None` in an open network.
     pub(crate) credentials: Option<&'a Credentials>,
     pub(crate) records: &'a Records<S>,
-    pub(crate) history: &'a Replica,
+    pub(crate) log: &'a Replica,
     pub(crate) placement: &'a Placement,
     pub(crate) transfers: &'a mut Transfers,
     pub(crate) clock: &'a mut HybridClock,
@@ -125,29 +125,29 @@ impl<S: Store> Context<'_, S> {
         true
     }
 
-    /// The id of this node's history, unless it has none or is leaving it.
-    fn history_id(&self) -> Option<uuid::Uuid> {
-        self.history.founding().filter(|_| !self.history.is_joining()).map(|founding| founding.id)
+    /// The id of this node's log, unless it has none or is leaving it.
+    fn log_id(&self) -> Option<uuid::Uuid> {
+        self.log.founding().filter(|_| !self.log.is_joining()).map(|founding| founding.id)
     }
 
-    /// The writer of the versions that this node's history decides.
-    fn history_writer_id(&self) -> Option<NodeId> {
-        Some(self.history.founding()?.writer_id(self.credentials.map(|credentials| credentials.node.network)))
+    /// The writer of the versions that this node's log decides.
+    fn log_writer_id(&self) -> Option<NodeId> {
+        Some(self.log.founding()?.writer_id(self.credentials.map(|credentials| credentials.node.network)))
     }
 
     /// How many voters are not known to be dead.
     fn live_voters(&self) -> usize {
-        self.history.voters().voters.iter().filter(|voter| **voter == self.me() || self.members.is_live(**voter)).count()
+        self.log.voters().voters.iter().filter(|voter| **voter == self.me() || self.members.is_live(**voter)).count()
     }
 
     /// Why it is useless to wait for the answers of `needed` voters.
     fn obstacle(&self, needed: usize) -> Option<Unavailable> {
-        if self.history_id().is_none() || is_stranded(self.history, self.members) {
-            // The node may found a history for the clients that wait.
+        if self.log_id().is_none() || is_stranded(self.log, self.members) {
+            // The node may found a log for the clients that wait.
             None
-        } else if self.history.is_superseded() {
+        } else if self.log.is_superseded() {
             Some(Unavailable::Superseded)
-        } else if self.history.is_full() {
+        } else if self.log.is_full() {
             Some(Unavailable::DiskFull)
         } else {
             (self.live_voters() < needed).then_some(Unavailable::NoMajority)
@@ -155,10 +155,10 @@ impl<S: Store> Context<'_, S> {
     }
 }
 
-/// Whether this node may vote, but has no vote in its history and knows no other member, as after a restore.
-pub(crate) fn is_stranded(history: &Replica, members: &Membership) -> bool {
+/// Whether this node may vote, but has no vote in its log and knows no other member, as after a restore.
+pub(crate) fn is_stranded(log: &Replica, members: &Membership) -> bool {
     let me = members.me();
-    history.founding().is_some() && !history.voters().voters.contains(&me.id) && me.may_vote() && members.others().next().is_none()
+    log.founding().is_some() && !log.voters().voters.contains(&me.id) && me.may_vote() && members.others().next().is_none()
 }
 
 /// Whether the nodes of that member's owner may write the blob, in the eyes of other nodes.
@@ -177,7 +177,7 @@ impl Writes {
         [self.requester.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline()].into_iter().flatten().min()
     }
 
-    /// Whether a client waits that needs a history.
+    /// Whether a client waits that needs a log.
     pub(crate) fn has_clients(&self) -> bool {
         self.requester.has_clients() || self.barriers.has_readers()
     }
@@ -194,7 +194,7 @@ impl Writes {
     /// Judges the requests for the next slot, which must be open. `unmerged` are the decided slots whose versions the
     /// records do not have yet. Returns `None` if there is nothing to propose now.
     pub(crate) fn judge(&mut self, cx: &mut Context<'_, impl Store>, unmerged: &[&Outcomes]) -> Result<Option<Outcomes>, StoreError> {
-        let voters = cx.history.voters();
+        let voters = cx.log.voters();
         self.full_voters.retain(|voter| voters.voters.contains(voter));
         let is_majority_full = voters.voters.len() > 1 && {
             let mut full = self.full_voters.clone();
@@ -210,9 +210,9 @@ impl Writes {
     }
 
     /// A slot of outcomes is decided, and goes to the disk with the next persist.
-    pub(crate) fn on_decided(&mut self, slot: u64, outcomes: &Outcomes, history: uuid::Uuid) {
+    pub(crate) fn on_decided(&mut self, slot: u64, outcomes: &Outcomes, log: uuid::Uuid) {
         self.queue.on_decided(outcomes);
-        self.pins.on_decided(outcomes, history);
+        self.pins.on_decided(outcomes, log);
         self.requester.on_decided(slot, outcomes);
     }
 
@@ -237,7 +237,7 @@ impl Writes {
         }
     }
 
-    /// This node belongs to another history now. The results of earlier calls will not be reported.
+    /// This node belongs to another log now. The results of earlier calls will not be reported.
     pub(crate) fn on_joined(&mut self, now: Instant) {
         self.queue = Queue::default();
         self.requester.on_joined(now);

@@ -6,7 +6,7 @@
 //! 2. The core's disk writes (values of the type `Persist`) go to the store's writer in the order in which the core
 //!    requests them. See the module `persists`.
 //! 3. Clients can read their own writes: a read of the message history first waits for pending disk writes
-//!    ([`Handle::history`]). Otherwise the read could miss a message that was already acknowledged
+//!    ([`Handle::message_history`]). Otherwise the read could miss a message that was already acknowledged
 //!    ([`Standing::Ordered`]).
 //! 4. If another node uses the same key, the driver stores a new key and then builds a new core. Calls that arrive in
 //!    the meantime wait for the new core.
@@ -272,8 +272,8 @@ impl Driver {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_platform::tls::OwnKey;
-    use gossip_cdn_protocol::history::message::{Body, Channel};
     use gossip_cdn_protocol::io::{Barrier, Say, SayError};
+    use gossip_cdn_protocol::log::message::{Body, Channel};
     use gossip_cdn_protocol::node::{Config, Identity};
     use gossip_cdn_protocol::{Node, PublicKey};
     use gossip_cdn_store::{Options, Writer};
@@ -281,7 +281,7 @@ mod tests {
 
     use super::*;
 
-    /// A driver that does not run yet. Its node may `found` a history.
+    /// A driver that does not run yet. Its node may `found` a log.
     fn driver(dir: &std::path::Path, found: bool) -> (Driver, Handle, Writer) {
         let (store, writer) = Store::open(dir, Options::small("test", [7; 32])).unwrap();
         let (clock, read) = (Clock::new(), store.clone());
@@ -327,7 +327,7 @@ mod tests {
     async fn a_barrier_skips_the_core_only_if_the_core_has_said_so() {
         let dir = tempfile::tempdir().unwrap();
         let (mut driver, handle, writer) = driver(dir.path(), true);
-        assert!(handle.barrier(Barrier::Read).now_or_never().is_none(), "the history is not durable yet");
+        assert!(handle.barrier(Barrier::Read).now_or_never().is_none(), "the log is not durable yet");
         let writer = tokio::task::spawn_blocking(move || writer.run());
         while !driver.core.node.needs_no_barrier() {
             driver.core.persists.hurry();

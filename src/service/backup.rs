@@ -80,7 +80,7 @@ impl Service {
     /// Takes a snapshot, and sends all that it reads from the database. Returns the payloads that remain to be sent.
     async fn send_database(&self, mut saved: Vec<ContentHash>, frames: mpsc::Sender<Frame>) -> Result<(Manifest, Vec<Needed>), Error> {
         // A barrier would make a node without a history found one.
-        let is_current = self.driver.status().await?.history.founding.is_none() || self.driver.barrier(Barrier::Read).await.is_ok();
+        let is_current = self.driver.status().await?.log.founding.is_none() || self.driver.barrier(Barrier::Read).await.is_ok();
         let (store, settings, owner, wall) = (self.store.clone(), Arc::clone(&self.settings), self.buckets.owner, self.wall);
         let send = move || {
             saved.sort_unstable();

@@ -7,8 +7,8 @@
 
 use std::{fmt, io};
 
-use gossip_cdn_protocol::history::message::MAX_BODY;
 use gossip_cdn_protocol::io::{NoHolder, Unavailable, WriteError};
+use gossip_cdn_protocol::log::message::MAX_BODY;
 use gossip_cdn_protocol::model::condition::Rejection;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE};
 use gossip_cdn_protocol::model::ids::NameError;
@@ -287,7 +287,7 @@ fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
             "This node cannot reach a majority of the voting nodes, which strong buckets and conditional writes require. Try again \
              later or on another node, or run `gossip-cdn doctor`. If most nodes are lost for good, run `gossip-cdn data recover`.",
         ),
-        Unavailable::NoHistory => (
+        Unavailable::NoLog => (
             5,
             "no-history",
             "This network has not chosen its voting nodes yet, which strong buckets and conditional writes require. If this \
@@ -438,7 +438,7 @@ impl From<Rejection> for Error {
             Rejection::StampsExhausted => {
                 bad("stamps-exhausted", "This blob has reached the highest possible version timestamp; upload it under another id.")
             }
-            Rejection::HistoryTooLong => bad(
+            Rejection::ClockTooLong => bad(
                 "history-too-long",
                 "This blob has been written by more nodes than its vector clock can track; upload it under another id.",
             ),

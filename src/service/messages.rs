@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use gossip_cdn_protocol::history::disk::{Order, Place};
-use gossip_cdn_protocol::history::message::{Body, Channel, Message, MessageId};
 use gossip_cdn_protocol::io::{AdoptError, Say, SayError, Standing};
+use gossip_cdn_protocol::log::disk::{Order, Place};
+use gossip_cdn_protocol::log::message::{Body, Channel, Message, MessageId};
 use gossip_cdn_protocol::{NodeId, Store as _};
 use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse};
 use gossip_cdn_schema::time::rfc3339;
@@ -44,8 +44,8 @@ impl Service {
     pub async fn delivered_messages(&self, after: Option<&str>, limit: usize) -> Result<HistoryPage, Error> {
         let status = self.driver.status().await?;
         let after = after.map_or(Ok(0), |after| index_of(after, status.id))?;
-        let mut page = HistoryPage { messages: Vec::new(), next: None, synchronised: status.history.synchronised };
-        if let Some(history) = self.driver.history().await? {
+        let mut page = HistoryPage { messages: Vec::new(), next: None, synchronised: status.log.synchronised };
+        if let Some(history) = self.driver.message_history().await? {
             let read = history.page(after, limit)?;
             let last = read.last().map_or(after, |(place, _)| place.index);
             page.next = (last < history.size().messages).then(|| cursor(last, status.id));
@@ -62,7 +62,7 @@ impl Service {
         let pending = self.driver.undelivered(after, limit).await?;
         let next = pending.last().map(|message| message.id.to_string());
         let messages = pending.into_iter().map(|message| describe(message, None, status.id)).collect();
-        Ok(HistoryPage { messages, next, synchronised: status.history.synchronised })
+        Ok(HistoryPage { messages, next, synchronised: status.log.synchronised })
     }
 
     /// The message with that id, whether it is delivered or pending.
@@ -70,7 +70,7 @@ impl Service {
         // Look for a pending message first: if it is delivered meanwhile, the history has it.
         let before = MessageId { sequence: id.sequence.saturating_sub(1), ..id };
         let pending = self.driver.undelivered(Some(before), 1).await?.pop().filter(|message| message.id == id);
-        let stored = self.driver.history().await?.map(|history| history.find(id)).transpose()?.flatten();
+        let stored = self.driver.message_history().await?.map(|history| history.find(id)).transpose()?.flatten();
         let unknown = || Error::NotFound("unknown-message", format!("This node does not know any message with the id {id}."));
         let (message, place) = stored.or(pending.map(|message| (message, None))).ok_or_else(unknown)?;
         Ok(describe(message, place, self.store.identity().id))
@@ -82,14 +82,14 @@ impl Service {
         let after = match after {
             Some("0") => 0,
             Some(cursor) => index_of(cursor, me)?,
-            None => self.driver.history().await?.map_or(0, |history| history.size().messages),
+            None => self.driver.message_history().await?.map_or(0, |history| history.size().messages),
         };
         Ok(Follower { store: self.store.clone(), delivered: self.driver.delivered(), me, after, page: VecDeque::new() })
     }
 
     /// Switches this node to another message history. Succeeds if it uses that one already.
-    pub async fn adopt_history(&self, id: Uuid) -> Result<(), Error> {
-        match self.driver.adopt_history(id).await {
+    pub async fn adopt_log(&self, id: Uuid) -> Result<(), Error> {
+        match self.driver.adopt_log(id).await {
             Ok(_) | Err(AdoptError::Current) => Ok(()),
             Err(error) => Err(of_adoption(error, id)),
         }
@@ -111,8 +111,7 @@ impl Follower {
     pub async fn next_message(&mut self) -> Option<MessageResponse> {
         while self.page.is_empty() {
             self.delivered.mark_unchanged();
-            let read =
-                self.store.history().and_then(|history| history.map_or(Ok(vec![]), |history| history.page(self.after, PAGE))).ok()?;
+            let read = self.store.log().and_then(|history| history.map_or(Ok(vec![]), |history| history.page(self.after, PAGE))).ok()?;
             if read.is_empty() {
                 self.delivered.changed().await.ok()?;
             }

@@ -87,14 +87,14 @@ impl Signs {
         if uptime >= STARTUP_WAIT {
             return Ok(Self::after_start(node));
         }
-        let Status { history, live_members, bootstraps, .. } = node.status(now)?;
+        let Status { log, live_members, bootstraps, .. } = node.status(now)?;
         let expects_others = node.network().is_some() || live_members > 1 || bootstraps.values().any(|joined| *joined != Some(false));
-        let awaits_news = if history.founding.is_some() { !history.synchronised } else { expects_others };
+        let awaits_news = if log.founding.is_some() { !log.synchronised } else { expects_others };
         Ok(Self { is_starting: true, awaits_news, ..Self::after_start(node) })
     }
 
     fn after_start(node: &Node<Store>) -> Self {
-        let history = node.history();
+        let log = node.log();
         // A node without a history has no log that it could fall behind, and one without peers misses no gossip.
         let drops_records = node.has_other_members() && !node.records().store().has_room(0);
         Self {
@@ -103,9 +103,9 @@ impl Signs {
             is_refused: node.acceptance() == Acceptance::Refused,
             awaits_call: node.reachability() == Reachability::Checking,
             is_unreachable: node.reachability() == Reachability::Unreachable,
-            is_full: drops_records || history.founding().is_some() && history.is_full(),
+            is_full: drops_records || log.founding().is_some() && log.is_full(),
             is_draining: node.is_draining(),
-            lacks_records: history.lacks().is_some(),
+            lacks_records: log.lacks().is_some(),
             awaits_reconciliation: node.awaits_reconciliation(),
             ..Self::default()
         }

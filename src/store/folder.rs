@@ -11,7 +11,7 @@
 //! DIR/uploads/       the parts of multipart uploads
 //! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
 //! DIR/cache/         the HTTP cache in front of origins, and its purges; not managed by the store
-//! DIR/messages-*     the messages of histories that the node has left; not managed by the store
+//! DIR/messages-*     the messages of logs that the node has left; not managed by the store
 //! DIR/restored.json  present from a restore until the node has caught up; not managed by the store
 //! DIR/tmp/           uploads in progress; emptied at startup
 //! ```

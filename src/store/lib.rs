@@ -31,7 +31,7 @@
 //! | `space`, `reserve` | the storage limit, and what happens when the disk is full |
 //! | `remote` | the remote tier: offloading payload files to an object store |
 //! | `queries`, `copies` | what the protocol core reads |
-//! | `history` | the log of messages and ordered writes, and its Paxos state |
+//! | `log` | the log of messages and ordered writes, and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
 //! | `bucket_usage` | the number of objects and bytes in each bucket |
 //! | `backup` | snapshots for backups, and the data folder of a restored node |
@@ -43,10 +43,10 @@ mod database;
 #[cfg(test)]
 mod fixture;
 mod folder;
-mod history;
 mod incoming;
 mod journal;
 mod list;
+mod log;
 mod multipart;
 mod objects;
 mod opening;
@@ -78,18 +78,18 @@ pub use database::trim::Trimmer;
 use folder::Folder;
 pub use folder::OpenError;
 use folder::faults::Faults;
-use gossip_cdn_protocol::history::outcome::PinChange;
+use gossip_cdn_protocol::log::outcome::PinChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreError, WallTime};
-pub use history::{History, HistorySize, PAGE_BYTES};
 use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
+pub use log::{Log, LogSize, PAGE_BYTES};
 pub use multipart::{ChargedKey, Digests, MIN_PART, Multipart, PartWriter, Plan, StoredPart};
 pub use objects::schedule::{ScheduledTask, Subject};
 pub use objects::versions::VersionPage;

@@ -7,7 +7,7 @@
 //!    that are not in the database. Files of missing payloads are kept, whole or partly transferred. Payloads whose
 //!    files are gone become missing ([`super::payloads::presence`]).
 //! 4. Corrupt records are removed ([`super::tables::rows`]), and the same commit marks the records as incomplete in the
-//!    history. Indexes that differ from the records are rebuilt. If the database is corrupt elsewhere or lacks a table,
+//!    log. Indexes that differ from the records are rebuilt. If the database is corrupt elsewhere or lacks a table,
 //!    the store may refuse to open. If it does open, it returns only data that was really written.
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
 //!    error are never written. The payloads of running uploads are not deleted.
@@ -47,7 +47,7 @@ use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
-use super::{Identity, OpenError, Options, Shared, Usage, history, multipart, reserve, unless_damaged};
+use super::{Identity, OpenError, Options, Shared, Usage, log, multipart, reserve, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -246,7 +246,7 @@ impl FolderContent {
         change(db, Durability::Immediate, |transaction| {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
             if !damaged.is_empty() {
-                history::mark_incomplete(transaction)?;
+                log::mark_incomplete(transaction)?;
             }
             tables::note_journaled(transaction, self.journal.sequence())
         })?;

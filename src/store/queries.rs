@@ -3,7 +3,7 @@
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
-use gossip_cdn_protocol::history::outcome::Pin;
+use gossip_cdn_protocol::log::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::Layout;
@@ -168,7 +168,7 @@ impl gossip_cdn_protocol::Store for Store {
         queue.is_behind() || is_checkpointing.load(Ordering::Relaxed) && journal_backlog.load(Ordering::Relaxed) > journal::BEHIND
     }
 
-    fn history(&self) -> &dyn gossip_cdn_protocol::history::disk::HistoryStore {
+    fn log(&self) -> &dyn gossip_cdn_protocol::log::disk::LogStore {
         self
     }
 }

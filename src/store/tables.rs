@@ -12,7 +12,7 @@ pub(super) mod retained;
 pub(super) mod rows;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::history::outcome::{Pin, RequestId};
+use gossip_cdn_protocol::log::outcome::{Pin, RequestId};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
 use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
@@ -120,9 +120,8 @@ tables! {
     13 MEMBERS: &[u8; 16] => &[u8], "members_v1";
     /// Single values: see the constants below.
     14 META: &str => &[u8], "meta_v1";
-    /// The histories that the node ever belonged to, by id. For this and all following tables see
-    /// [`super::history::rows`].
-    15 HISTORIES: &[u8; 16] => &[u8], "histories_v1";
+    /// The logs that the node ever belonged to, by id. For this and all following tables see [`super::log::rows`].
+    15 LOGS: &[u8; 16] => &[u8], "histories_v1";
     /// Decided slots, and after them the accepted ones.
     16 SLOTS: &[u8; 24] => &[u8], "slots_v2";
     /// Kept messages that are not delivered.
@@ -139,7 +138,7 @@ tables! {
     22 CHAIN: &[u8; 24] => &[u8; 32], "chain_v1";
     /// Live objects by owner, bucket and key: see [`super::objects`].
     23 OBJECTS: &[u8] => &[u8], "objects_v1";
-    /// The pins of undecided writes: the hash and the request, with the history and the period.
+    /// The pins of undecided writes: the hash and the request, with the log and the period.
     24 PINS: &[u8; 64] => (&[u8; 16], u64), "pins_v1";
     /// The decided slots in [`SLOTS`] that hold outcomes of writes.
     25 TAIL: &[u8; 24] => (), "tail_v1";
@@ -205,8 +204,8 @@ pub(super) const LAYOUT: &str = "layout";
 /// In [`META`]: the counters of [`super::Usage`], JSON.
 pub(super) const USAGE: &str = "usage";
 
-/// In [`META`]: the id of the history that the node belongs to, JSON.
-pub(super) const HISTORY: &str = "history";
+/// In [`META`]: the id of the log that the node belongs to, JSON.
+pub(super) const LOG: &str = "history";
 
 /// In [`META`]: the key of the journal's checksums, 32 bytes.
 pub(super) const JOURNAL_KEY: &str = "journal_key";
@@ -285,11 +284,11 @@ pub(super) fn pin_bytes(hash: ContentHash, request: RequestId) -> [u8; 64] {
 }
 
 /// The pin in a row.
-pub(super) fn pin_of(key: &[u8; 64], (history, period): (&[u8; 16], u64)) -> Pin {
+pub(super) fn pin_of(key: &[u8; 64], (log, period): (&[u8; 16], u64)) -> Pin {
     let (hash, request) = halves::<32, 32>(key);
     let (blob, name) = halves::<16, 16>(&request);
     let request = RequestId { blob: BlobId(Uuid::from_bytes(blob)), name: Uuid::from_bytes(name) };
-    Pin { hash: ContentHash(hash), request, history: Uuid::from_bytes(*history), period }
+    Pin { hash: ContentHash(hash), request, log: Uuid::from_bytes(*log), period }
 }
 
 /// The least and the greatest key of a pin of a payload.

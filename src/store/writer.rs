@@ -104,9 +104,9 @@ impl Drop for Writer {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
-    use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
-    use gossip_cdn_protocol::history::outcome::{Pin, PinChange, RequestId};
+    use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore as _};
+    use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
+    use gossip_cdn_protocol::log::outcome::{Pin, PinChange, RequestId};
     use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, Store as _, WallTime};
 
     use super::super::fixture::{Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write};
@@ -196,9 +196,9 @@ mod tests {
         Message { id, frontier: Frontier::default(), media_type: "text/plain".into(), body: Body::Text("a".into()), sent: WallTime(1) }
     }
 
-    /// Keeps a message: a change of the history alone.
+    /// Keeps a message: a change of the log alone.
     fn kept(sequence: u64) -> Persist {
-        Persist { history: vec![HistoryChange::Keep(message(1, sequence))], ..Persist::default() }
+        Persist { log: vec![LogChange::Keep(message(1, sequence))], ..Persist::default() }
     }
 
     async fn keep(store: &Store, sequence: u64) {
@@ -207,7 +207,7 @@ mod tests {
 
     async fn join(store: &Store, writer: &mut Writer) {
         let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: false };
-        drop(store.persist(Persist { history: vec![HistoryChange::Join(founding)], ..Persist::default() }).await);
+        drop(store.persist(Persist { log: vec![LogChange::Join(founding)], ..Persist::default() }).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
     }
@@ -237,9 +237,8 @@ mod tests {
         writer.committer.checkpoint().unwrap();
         let record = write(&Record::default(), 1, 5, content(b"a", None));
         let request = RequestId { blob: blob(3), name: uuid::Uuid::nil() };
-        let pin = Pin { hash: ContentHash::of(b"b"), request, history: uuid::Uuid::nil(), period: 0 };
-        let all =
-            Persist { history: kept(1).history, pins: vec![PinChange::Add(pin)], ..persist(&[(blob(1), &record), (blob(2), &record)]) };
+        let pin = Pin { hash: ContentHash::of(b"b"), request, log: uuid::Uuid::nil(), period: 0 };
+        let all = Persist { log: kept(1).log, pins: vec![PinChange::Add(pin)], ..persist(&[(blob(1), &record), (blob(2), &record)]) };
         drop(store.persist(all).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);

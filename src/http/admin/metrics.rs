@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_cache::Worker;
-use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Misbehaviour, Status};
+use gossip_cdn_protocol::io::{LogStatus, MemberView, Misbehaviour, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::{MemberState, NodeId, wire};
 use gossip_cdn_server::endpoints::Ready;
@@ -59,7 +59,7 @@ pub(crate) async fn metrics(
     members(&mut registry, status, &snapshot.members);
     pools(&mut registry, &service, &state);
     gauges(&mut registry, &service, &state, &snapshot);
-    history(&mut registry, &status.history);
+    log(&mut registry, &status.log);
     counters(&mut registry, &state, status, store);
     misbehaviour(&mut registry, &state, status);
     super::health::register(&mut registry, &service).await?;
@@ -116,14 +116,14 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
         "Members by state, including this node but not forgotten or expelled ones",
         Samples::Gauges(by_state.into()),
     );
-    let voters = &status.history.epoch.voters;
+    let voters = &status.log.epoch.voters;
     let relays = members.iter().find(|view| view.is_self).map_or(0, |view| view.member.relays().len());
     let live = members.iter().filter(|view| is_answering(view) && voters.contains(&view.member.id)).count();
     let gauges = [
         ("voters_live", "Voters that are alive; strong buckets need more than half of all voters", live as u64),
         ("relays", "Relays through which members connect to this node; 0 if it needs none", relays as u64),
         ("is_voter", "1 while this node is a voter", voters.contains(&status.id).into()),
-        ("is_coordinator", "1 while this node is the leader that orders writes", (status.history.coordinator == Some(status.id)).into()),
+        ("is_coordinator", "1 while this node is the leader that orders writes", (status.log.coordinator == Some(status.id)).into()),
     ];
     register_gauges(registry, &gauges);
 }
@@ -194,15 +194,15 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
 }
 
 /// The state of the log that orders writes and messages.
-fn history(registry: &mut Registry, history: &HistoryStatus) {
+fn log(registry: &mut Registry, log: &LogStatus) {
     let shown = [
-        ("voters", "Nodes that vote on the order of writes and messages; 0 without a history", history.epoch.voters.len() as u64),
-        ("log_slot", "Last position of the log that this node knows to be decided", history.slot),
-        ("log_tail_bytes", "Approximate size of the recent writes that this node keeps in its log, in bytes", history.tail_bytes),
-        ("log_full", "1 while the disk is too full to apply the log", u64::from(!history.has_room)),
-        ("catching_up", "1 while this node's records may lack writes to strong buckets", history.lacks_records.into()),
-        ("history_superseded", "1 while other nodes use another history that takes precedence", history.is_superseded.into()),
-        ("payloads_pinned", "Payloads kept for writes that are not decided yet", history.pins as u64),
+        ("voters", "Nodes that vote on the order of writes and messages; 0 without a history", log.epoch.voters.len() as u64),
+        ("log_slot", "Last position of the log that this node knows to be decided", log.slot),
+        ("log_tail_bytes", "Approximate size of the recent writes that this node keeps in its log, in bytes", log.tail_bytes),
+        ("log_full", "1 while the disk is too full to apply the log", u64::from(!log.has_room)),
+        ("catching_up", "1 while this node's records may lack writes to strong buckets", log.lacks_records.into()),
+        ("history_superseded", "1 while other nodes use another history that takes precedence", log.is_superseded.into()),
+        ("payloads_pinned", "Payloads kept for writes that are not decided yet", log.pins as u64),
     ];
     register_gauges(registry, &shown);
 }

@@ -43,7 +43,7 @@ fn reason(record: &Record) -> String {
         [only] => {
             format!("Version {} is the only live version: it replaces all other writes that this node has seen.", only.id())
         }
-        [winner, second, ..] if winner.writer.is_history() && !second.writer.is_history() => {
+        [winner, second, ..] if winner.writer.is_log() && !second.writer.is_log() => {
             "The ordered write won. A majority of the voters accepted it, so a concurrent write cannot override it.".to_owned()
         }
         [winner, second, ..] if winner.stamp > second.stamp => format!(

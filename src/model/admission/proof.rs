@@ -116,16 +116,16 @@ impl Credentials {
 
     /// Signs a version that this node writes.
     pub fn sign_version(&self, blob: BlobId, version: &mut Version) {
-        version.coordinator = version.writer.is_history().then(|| NodeId::from_public_key(&self.node.first.0));
+        version.coordinator = version.writer.is_log().then(|| NodeId::from_public_key(&self.node.first.0));
         version.signature = None;
         version.signature = Some(Box::new(self.key.sign(&written(self.node.network, blob, version))));
     }
 }
 
 impl Version {
-    /// The node whose signature it should have: its writer, or the coordinator that made it for a history.
+    /// The node whose signature it should have: its writer, or the coordinator that made it for a log.
     pub fn signer(&self) -> Option<NodeId> {
-        if self.writer.is_history() { self.coordinator } else { Some(self.writer) }
+        if self.writer.is_log() { self.coordinator } else { Some(self.writer) }
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! 1. A guest can reorder and misjudge requests, but cannot invent a put or a delete of another owner.
 //! 2. A seal names the period of its request. So a guest cannot bring back a content that is two periods older than
-//!    the one that it would replace. Periods of different histories cannot be compared, and plain versions have none,
+//!    the one that it would replace. Periods of different logs cannot be compared, and plain versions have none,
 //!    so the seal also names its time.
 
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ use crate::signing::Signature;
 use crate::time::WallTime;
 use crate::version::{Content, Version};
 
-/// A seal cannot replace a version from outside its history that is this many milliseconds younger. That is an hour,
+/// A seal cannot replace a version from outside its log that is this many milliseconds younger. That is an hour,
 /// which leaves room for wrong clocks.
 const MAX_AGE: u64 = 3_600_000;
 const REQUESTED: &str = "gossip-cdn 2026 this node asks the history for this content";
@@ -33,40 +33,40 @@ pub struct Seal {
     pub period: u64,
     /// When the node made it, by its clock.
     pub made: WallTime,
-    /// Its signature of the history, the period, the time, the blob and the content.
+    /// Its signature of the log, the period, the time, the blob and the content.
     pub signature: Signature,
 }
 
 impl Credentials {
-    /// Seals a request to the history whose writer is `history`.
-    pub fn seal(&self, history: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> Seal {
-        let signature = self.key.sign(&requested(self.node.network, history, (period, made), blob, content));
+    /// Seals a request to the log whose writer id is `log`.
+    pub fn seal(&self, log: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> Seal {
+        let signature = self.key.sign(&requested(self.node.network, log, (period, made), blob, content));
         Seal { writer: NodeId::from_public_key(&self.node.first.0), period, made, signature }
     }
 }
 
 impl Seal {
     /// Whether `writer` has made it for that content, with any of its keys.
-    pub fn holds(&self, network: PublicKey, writer: &Member, history: NodeId, blob: BlobId, content: &Content) -> bool {
-        let said = requested(network, history, (self.period, self.made), blob, content);
+    pub fn holds(&self, network: PublicKey, writer: &Member, log: NodeId, blob: BlobId, content: &Content) -> bool {
+        let said = requested(network, log, (self.period, self.made), blob, content);
         writer.id == self.writer && writer.keys().rev().any(|key| key.has_signed(&said, self.signature))
     }
 
-    /// Whether its request to `history` was over when `held` was written, so that it must not replace that version.
-    pub fn is_older_than(&self, history: NodeId, held: &Version) -> bool {
-        if held.writer == history {
+    /// Whether its request to `log` was over when `held` was written, so that it must not replace that version.
+    pub fn is_older_than(&self, log: NodeId, held: &Version) -> bool {
+        if held.writer == log {
             held.seal.as_ref().is_some_and(|held| self.period.saturating_add(2) <= held.period)
         } else {
-            held.writer.succeeds(history) || self.made.0.saturating_add(MAX_AGE) < held.stamp.wall().0
+            held.writer.succeeds(log) || self.made.0.saturating_add(MAX_AGE) < held.stamp.wall().0
         }
     }
 }
 
-fn requested(network: PublicKey, history: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> [u8; 32] {
+fn requested(network: PublicKey, log: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key(REQUESTED);
     hasher
         .update(&network.0)
-        .update(history.0.as_bytes())
+        .update(log.0.as_bytes())
         .update(&period.to_be_bytes())
         .update(&made.0.to_be_bytes())
         .update(blob.0.as_bytes());

@@ -207,20 +207,20 @@ fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_gues
 }
 
 #[test]
-fn a_seal_covers_the_network_the_writer_the_history_the_period_the_blob_and_the_content() {
-    let (writer, history) = (joined(11, &invitation(2)), node(50));
+fn a_seal_covers_the_network_the_writer_the_log_the_period_the_blob_and_the_content() {
+    let (writer, log) = (joined(11, &invitation(2)), node(50));
     let [blob, other] = [1, 2].map(|n| BlobId::random(OwnerId::FOUNDER, [n; 16]));
-    let (seal, sealer, stranger) = (writer.seal(history, (3, WallTime(0)), blob, &payload(1)), claim(&writer), member(12, &invitation(2)));
-    assert!(seal.holds(network(), &sealer, history, blob, &payload(1)));
+    let (seal, sealer, stranger) = (writer.seal(log, (3, WallTime(0)), blob, &payload(1)), claim(&writer), member(12, &invitation(2)));
+    assert!(seal.holds(network(), &sealer, log, blob, &payload(1)));
     let forged = [
-        seal.holds(PublicKey([8; 32]), &sealer, history, blob, &payload(1)),
-        Seal { writer: stranger.id, ..seal }.holds(network(), &stranger, history, blob, &payload(1)),
-        Seal { writer: stranger.id, ..seal }.holds(network(), &sealer, history, blob, &payload(1)),
+        seal.holds(PublicKey([8; 32]), &sealer, log, blob, &payload(1)),
+        Seal { writer: stranger.id, ..seal }.holds(network(), &stranger, log, blob, &payload(1)),
+        Seal { writer: stranger.id, ..seal }.holds(network(), &sealer, log, blob, &payload(1)),
         seal.holds(network(), &sealer, node(51), blob, &payload(1)),
-        Seal { period: 4, ..seal }.holds(network(), &sealer, history, blob, &payload(1)),
-        seal.holds(network(), &sealer, history, other, &payload(1)),
-        seal.holds(network(), &sealer, history, blob, &payload(2)),
-        seal.holds(network(), &sealer, history, blob, &Content::Tombstone),
+        Seal { period: 4, ..seal }.holds(network(), &sealer, log, blob, &payload(1)),
+        seal.holds(network(), &sealer, log, other, &payload(1)),
+        seal.holds(network(), &sealer, log, blob, &payload(2)),
+        seal.holds(network(), &sealer, log, blob, &Content::Tombstone),
     ];
     assert_eq!(forged, [false; 8]);
 }

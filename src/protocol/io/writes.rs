@@ -52,7 +52,7 @@ impl Write {
 pub struct Written {
     /// The blob.
     pub blob: BlobId,
-    /// The version made. Its writer is a history if the write was ordered.
+    /// The version made. Its writer is a log if the write was ordered.
     pub version: VersionId,
     /// Its payload; `None` unless a blob or an object was written.
     pub payload: Option<Payload>,
@@ -121,9 +121,9 @@ pub enum Barrier {
 pub enum Unavailable {
     /// Too few voters answer.
     NoMajority,
-    /// The network has no history, and is too large to found one by itself.
-    NoHistory,
-    /// A trusted node belongs to another history, which takes precedence.
+    /// The network has no log, and is too large to found one by itself.
+    NoLog,
+    /// A trusted node belongs to another log, which takes precedence.
     Superseded,
     /// This node has not caught up with the others yet.
     CatchingUp,
@@ -135,7 +135,7 @@ pub enum Unavailable {
     Stopping,
 }
 
-/// Why a recovery failed. No new history was founded.
+/// Why a recovery failed. No new log was founded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoverError {
     /// The network is closed, and this node does not belong to its founder.
@@ -144,6 +144,6 @@ pub enum RecoverError {
     Busy,
     /// The records of that surviving node could not be fetched.
     Unreachable(crate::model::ids::NodeId),
-    /// This node is stopping, has joined another history meanwhile, or is about to.
+    /// This node is stopping, has joined another log meanwhile, or is about to.
     Interrupted,
 }

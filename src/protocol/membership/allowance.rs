@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::history::rpc::Ask;
+use crate::log::rpc::Ask;
 use crate::model::owner::OwnerId;
 use crate::model::time::Instant;
 use crate::wire::{Kind, Request};
@@ -30,7 +30,7 @@ pub(crate) const REFUSAL_THRESHOLD: Duration = Duration::from_secs(2);
 /// The price of answering a request.
 pub(crate) fn of_request(request: &Request) -> Duration {
     let scans = [Kind::Keeps, Kind::Handoff, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
-        || matches!(request, Request::History(call) if matches!(call.ask, Ask::UpdateMe(_)));
+        || matches!(request, Request::Log(call) if matches!(call.ask, Ask::UpdateMe(_)));
     // A callback costs a handshake.
     if scans || request.kind() == Kind::Callback { Duration::from_millis(20) } else { Duration::from_micros(200) }
 }

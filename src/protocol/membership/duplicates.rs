@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use crate::history::conflict::Conflict;
+use crate::log::conflict::Conflict;
 use crate::model::ids::NodeId;
 use crate::model::member::Member;
 use crate::model::record::Record;

@@ -1,12 +1,12 @@
-//! The view of the members that the message history gets.
+//! The view of the members that the log gets.
 
 use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
 
 use super::Membership;
-use crate::history::reconfiguration::VOTER_GRACE;
-use crate::history::replica::Network;
+use crate::log::reconfiguration::VOTER_GRACE;
+use crate::log::replica::Network;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
 
@@ -25,7 +25,7 @@ impl Network for Membership {
     }
 
     fn has_met(&self, node: NodeId) -> bool {
-        Self::has_met(self, node) && self.speaks_for_history(node)
+        Self::has_met(self, node) && self.speaks_for_log(node)
     }
 
     fn is_hidden(&self, node: NodeId) -> bool {

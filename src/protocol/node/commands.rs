@@ -47,7 +47,7 @@ impl<S: Store> Node<S> {
             Command::Introduce(address) => self.on_introduce(call, address, out),
             Command::Ledger(change) => self.on_ledger_change(now, call, change, out),
             Command::Say(say) => self.on_say(now, call, say, out),
-            Command::AdoptHistory(id) => self.on_adopt(now, call, id, out),
+            Command::AdoptLog(id) => self.on_adopt(now, call, id, out),
             Command::Forget(id) => self.on_forget(now, call, id, out),
             Command::Expel(id, expulsion) => self.on_expel(now, call, id, expulsion, out),
             Command::Conclude => self.on_conclude(now, call, out),
@@ -178,7 +178,7 @@ impl<S: Store> Node<S> {
             uncallable: self.uncallable(now),
             bootstraps: self.contacts.registrations(),
             counters: self.counters,
-            history: self.history_status(now),
+            log: self.log_status(now),
             misbehaviour: self.misbehaviour.clone(),
         })
     }

@@ -10,8 +10,8 @@
 //! 4. The checks ignore whether the signer has been expelled since. Otherwise, nodes that received a version before the
 //!    expulsion would keep it while the other nodes reject it, and they would never converge.
 
-use crate::history::rpc::Part;
 use crate::io::{Misbehaviour, Outbox};
+use crate::log::rpc::Part;
 use crate::membership::allowance;
 use crate::model::admission::Seal;
 use crate::model::horizon::Horizon;
@@ -55,32 +55,32 @@ impl<S: Store> Node<S> {
         let is_sealed =
             || version.seal.as_ref().is_some_and(|seal| is_fresh(seal) && self.seal_holds(seal, version.writer, blob, &version.content));
         let is_entitled =
-            if version.writer.is_history() { signer.may_vote() && (may || is_sealed() || is_planted(Bug::SealUnchecked)) } else { may };
+            if version.writer.is_log() { signer.may_vote() && (may || is_sealed() || is_planted(Bug::SealUnchecked)) } else { may };
         let is_genuine = is_entitled && (signer.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked));
         self.charge(now, from, signer.keys().map(|_| allowance::SIGNATURE).sum::<std::time::Duration>() * (1 + u32::from(!may)));
-        if !may && !version.writer.is_history() {
+        if !may && !version.writer.is_log() {
             self.misbehaved(from, Misbehaviour::Malformed, format!("blob {blob} was written by a node of the wrong owner"), out);
         }
         is_genuine
     }
 
-    /// Whether a node that may write the blob has asked that history for that content.
-    fn seal_holds(&self, seal: &Seal, history: NodeId, blob: BlobId, content: &Content) -> bool {
+    /// Whether a node that may write the blob has asked that log for that content.
+    fn seal_holds(&self, seal: &Seal, log: NodeId, blob: BlobId, content: &Content) -> bool {
         let writer = self.membership.member(seal.writer).filter(|writer| may_write(writer, blob));
-        writer.zip(self.network()).is_some_and(|(writer, network)| seal.holds(network, writer, history, blob, content))
+        writer.zip(self.network()).is_some_and(|(writer, network)| seal.holds(network, writer, log, blob, content))
     }
 
     /// What counts of a request that an untrusted node submits; `None` if it may not submit it.
     pub(super) fn genuine_request(&mut self, now: Now, from: NodeId, mut request: WriteRequest, out: &mut Outbox) -> Option<WriteRequest> {
-        let history = self.history_writer_id()?;
+        let log = self.log_writer_id()?;
         if self.debt(now, from) >= allowance::REFUSAL_THRESHOLD {
             return None;
         }
         self.charge(now, from, allowance::SIGNATURE * 2 + allowance::of_logging(request.weight()));
-        let is_sealed = |seal: &Seal| seal.period == request.period && self.seal_holds(seal, history, request.id.blob, &request.content);
+        let is_sealed = |seal: &Seal| seal.period == request.period && self.seal_holds(seal, log, request.id.blob, &request.content);
         let is_its_own = may_write(self.membership.member(from)?, request.id.blob) || is_planted(Bug::ProposerUnchecked);
         // Only a voter passes on the requests of others.
-        let is_passed_on = self.membership.speaks_for_history(from) && request.seal.is_some();
+        let is_passed_on = self.membership.speaks_for_log(from) && request.seal.is_some();
         if !(is_its_own || is_passed_on) || !request.seal.as_ref().is_none_or(is_sealed) {
             return None;
         }
@@ -97,8 +97,8 @@ impl<S: Store> Node<S> {
         let Some(version) = outcome.verdict.version() else { return Ok(()) };
         // If the disk cannot be read, the next write fails too and stops the core.
         let ours = self.records.record(self.records.key(outcome.request.blob)).map_err(drop)?;
-        let is_of_this_history = Some(version.writer) == self.history_writer_id();
-        let counts = ours.covers(version) || is_of_this_history && self.is_genuine(now, from, outcome.request.blob, &ours, version, out);
+        let is_of_this_log = Some(version.writer) == self.log_writer_id();
+        let counts = ours.covers(version) || is_of_this_log && self.is_genuine(now, from, outcome.request.blob, &ours, version, out);
         if counts { Ok(()) } else { Err(()) }
     }
 }

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use crate::calls::{ClientCall, OwnCall, PeerCall, Target};
-use crate::history::conflict::Conflict;
 use crate::io::{CallError, Event, Input, MemberView, Outbox, Output, Persist, Reply};
+use crate::log::conflict::Conflict;
 use crate::membership::health::LATE;
 use crate::membership::probing::{Due, HELPERS, PROBE_TIMEOUT};
 use crate::membership::{Doubt, Heard, Membership, Merged, allowance};
@@ -32,7 +32,7 @@ const FAREWELLS: usize = 8;
 impl<S: Store> Node<S> {
     pub(super) fn heard(&mut self, now: Now, from: NodeId, incarnation: u64, out: &mut Outbox) {
         self.lan.iter_mut().for_each(|lan| lan.on_sign_of_life(from));
-        self.on_heard_of_history(now);
+        self.on_heard_of_log(now);
         self.probes.end(from);
         self.incompatible.remove(&from);
         match self.membership.on_heard(from, incarnation, now.instant) {
@@ -433,8 +433,8 @@ impl<S: Store> Node<S> {
         self.renounce(conflict)
     }
 
-    /// Whether a conflict that the history shows ends this identity.
-    pub(super) fn is_contradicted_by_history(&mut self, now: Now, conflict: Option<Conflict>) -> bool {
+    /// Whether a conflict that the log shows ends this identity.
+    pub(super) fn is_contradicted_by_log(&mut self, now: Now, conflict: Option<Conflict>) -> bool {
         let believed = conflict.filter(|_| self.uniqueness.doubts(now.instant));
         self.renounce(believed)
     }
@@ -496,11 +496,11 @@ impl<S: Store> Node<S> {
         let member = self.membership.me().clone();
         let payload_bytes = self.records.store().payload_bytes().unwrap_or_default();
         let exchanged = self.sync.take_exchanged();
-        let history = self.history.founding().map(|founding| founding.id);
-        let may_found = history.is_none() && member.may_vote() && self.contacts.bootstraps().first() == Some(&address);
-        let (wanted, messages) = (self.transfers.count() as u64, self.history.delivered());
+        let log = self.log.founding().map(|founding| founding.id);
+        let may_found = log.is_none() && member.may_vote() && self.contacts.bootstraps().first() == Some(&address);
+        let (wanted, messages) = (self.transfers.count() as u64, self.log.delivered());
         let (records, program) = (root.count, None);
-        let join = Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, history, may_found };
+        let join = Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, log, may_found };
         let join = self.envelope(join);
         let call = OwnCall(self.ids.next());
         self.calls.insert(call, Purpose::Join(address.clone()));

@@ -40,7 +40,7 @@ impl<S: Store> Node<S> {
         if let Err(refusal) = self.give_place(now, from, &request.body) {
             return Ok(Some(Err(refusal)));
         }
-        self.ask_for_history(now, from, &request.body, out);
+        self.ask_for_log(now, from, &request.body, out);
         let answer = match request.body {
             Request::Probe(probe) => match self.on_probe(now, call, probe, out) {
                 Some(alive) => Answer::Probe(Probed { alive }),
@@ -51,8 +51,8 @@ impl<S: Store> Node<S> {
                 Ok(None) => return Ok(None),
                 Err(refusal) => return Ok(Some(Err(refusal))),
             },
-            Request::History(said) => {
-                self.on_history_call(now, from, call, *said, out)?;
+            Request::Log(said) => {
+                self.on_log_call(now, from, call, *said, out)?;
                 return Ok(None);
             }
             Request::Show(show) => {
@@ -106,21 +106,18 @@ impl<S: Store> Node<S> {
     }
 
     fn partitions(&self) -> PartitionsAnswer {
-        let founding = self.history.founding().filter(|_| self.history.is_complete());
-        let applied = founding.map(|founding| (founding.id, self.history.applied()));
+        let founding = self.log.founding().filter(|_| self.log.is_complete());
+        let applied = founding.map(|founding| (founding.id, self.log.applied()));
         PartitionsAnswer { roots: self.records.summary().partitions().to_vec(), applied }
     }
 
-    /// If this node belongs to no history and the peer to one, asks it for that. So does a node that waits for the
-    /// history of a recovery.
-    fn ask_for_history(&mut self, now: Now, peer: NodeId, request: &Request, out: &mut Outbox) {
-        let has_one = matches!(request, Request::History(_) | Request::Exchange(Digest { history: Some(_), .. }));
+    /// If this node belongs to no log and the peer to one, asks it for that. So does a node that waits for the
+    /// log of a recovery.
+    fn ask_for_log(&mut self, now: Now, peer: NodeId, request: &Request, out: &mut Outbox) {
+        let has_one = matches!(request, Request::Log(_) | Request::Exchange(Digest { log: Some(_), .. }));
         let is_asked = || self.calls.values().any(|purpose| matches!(purpose, Purpose::Exchange(asked) if *asked == peer));
-        let is_another = matches!(request, Request::History(call) if self.history.founding().is_some_and(|ours| ours.id != call.history));
-        if (has_one && self.history.founding().is_none() || is_another && self.history.abstains())
-            && !self.history.is_joining()
-            && !is_asked()
-        {
+        let is_another = matches!(request, Request::Log(call) if self.log.founding().is_some_and(|ours| ours.id != call.log));
+        if (has_one && self.log.founding().is_none() || is_another && self.log.abstains()) && !self.log.is_joining() && !is_asked() {
             self.begin_exchange(now, peer, out);
         }
     }
@@ -156,7 +153,7 @@ impl<S: Store> Node<S> {
             | Request::Submit(_)
             | Request::Barrier(_)
             | Request::Freeze(_)
-            | Request::History(_) => Ok(()),
+            | Request::Log(_) => Ok(()),
         }
     }
 
@@ -307,7 +304,7 @@ impl<S: Store> Node<S> {
                 self.on_introduction(now, &address, call.is_some(), envelope.sender, list.members, out);
                 self.on_introduced(now, &address, call, Ok(envelope.sender), out);
             }
-            (Purpose::History(peer, asked), Answer::History(answer)) => self.on_history_answer(now, peer, asked, *answer, out),
+            (Purpose::Log(peer, asked), Answer::Log(answer)) => self.on_log_answer(now, peer, asked, *answer, out),
             (Purpose::Placement(peer, asked), answer) if asked.expects(&answer) => {
                 self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, Some(answer)))
             }
@@ -345,7 +342,7 @@ impl<S: Store> Node<S> {
         }
         match purpose {
             Purpose::Sync(peer, asked) => self.with_sync(now, out, |sync, cx| sync.on_failed(cx, peer, asked, &error)),
-            Purpose::History(peer, asked) => self.unanswered.push((peer, asked)),
+            Purpose::Log(peer, asked) => self.unanswered.push((peer, asked)),
             Purpose::Write(peer, asked) => self.with_writes(now, out, |writes, cx| writes.on_answer(cx, peer, asked, None)),
             Purpose::CatchUp(_, number) => self.on_catch_up_failed(now, number, &error),
             Purpose::Freeze(peer) => self.on_frozen(peer, None),
@@ -400,7 +397,7 @@ impl<S: Store> Node<S> {
             Purpose::Sync(_, SyncPurpose::Rumors) | Purpose::Members(..) => false,
             Purpose::Placement(_, asked) => asked.detects_failures(),
             Purpose::Sync(_, SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) | SyncPurpose::Show)
-            | Purpose::History(..)
+            | Purpose::Log(..)
             | Purpose::Write(..)
             | Purpose::CatchUp(..)
             | Purpose::Freeze(_)
@@ -425,7 +422,7 @@ impl Purpose {
             | Self::Members(peer, _)
             | Self::Probe(peer)
             | Self::Ask(peer, _)
-            | Self::History(peer, _)
+            | Self::Log(peer, _)
             | Self::Write(peer, _)
             | Self::CatchUp(peer, _)
             | Self::Freeze(peer)

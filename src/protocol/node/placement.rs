@@ -91,8 +91,8 @@ impl<S: Store> Node<S> {
 
     /// Does what has become due for placement.
     pub(super) fn place_payloads(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        let founded_history = self.history.founding().is_some_and(|founding| founding.founder == self.id());
-        self.with_placement(now, out, |placement, cx| placement.check_capacity(cx, founded_history).and_then(|()| placement.repair(cx)))
+        let founded_log = self.log.founding().is_some_and(|founding| founding.founder == self.id());
+        self.with_placement(now, out, |placement, cx| placement.check_capacity(cx, founded_log).and_then(|()| placement.repair(cx)))
     }
 
     pub(super) fn on_acks(&mut self, from: NodeId, acks: Acks, out: &mut Outbox) {

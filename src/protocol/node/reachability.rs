@@ -132,11 +132,11 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Tells the history whether this node can be called, and reports when that begins or ceases to be impossible.
+    /// Tells the log whether this node can be called, and reports when that begins or ceases to be impossible.
     pub(super) fn notice_reachability(&mut self, now: Now, out: &mut Outbox) {
         let reachability = self.reachability();
         let is_unfit = reachability == Reachability::Unreachable || self.callbacks.is_lastingly_blocked(&self.membership);
-        self.history.on_reachability(reachability.is_called() && !is_unfit, is_unfit, now.instant);
+        self.log.on_reachability(reachability.is_called() && !is_unfit, is_unfit, now.instant);
         let before = std::mem::replace(&mut self.last_reachability, reachability);
         if (before == Reachability::Unreachable) != (reachability == Reachability::Unreachable) {
             out.push(Output::Event(Event::Reachability(reachability)));

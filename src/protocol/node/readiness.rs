@@ -89,7 +89,7 @@ impl<S: Store> Node<S> {
 
     /// How many clients have a durable write or message, and only wait for copies or for its delivery.
     pub fn waiting_clients(&self) -> usize {
-        self.copies.count() + self.history_clients.awaiting_delivery()
+        self.copies.count() + self.log_clients.awaiting_delivery()
     }
 
     pub(super) fn may_return(&self, id: NodeId) -> bool {
@@ -117,7 +117,7 @@ impl<S: Store> Node<S> {
         if self.readiness.reconciled.is_some() || self.acceptance() != Acceptance::Accepted {
             return;
         }
-        let is_whole_network = self.history.founding().is_some() && !self.has_other_members();
+        let is_whole_network = self.log.founding().is_some() && !self.has_other_members();
         if is_whole_network || now.instant.since(self.started) >= STARTUP_WAIT && !self.hears_trusted_member() {
             self.end_startup();
         }

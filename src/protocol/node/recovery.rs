@@ -7,7 +7,7 @@
 //!    versions of such slots, from the batch with the greatest ballot, if a survivor has their bytes.
 //! 2. No node recovers by itself, because the lost majority may only be cut off. The one exception is a node that has
 //!    no vote and knows no other node, such as a single node that was restored from a backup. It founds an unrelated
-//!    history, which no other node will follow.
+//!    log, which no other node will follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,8 +15,8 @@ use std::time::Duration;
 use rand::seq::IteratorRandom;
 
 use crate::calls::ClientCall;
-use crate::history::ordered::Accepted;
 use crate::io::{CallError, Outbox, Output, RecoverError, Reply};
+use crate::log::ordered::Accepted;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::owner::OwnerId;
@@ -65,7 +65,7 @@ struct Recovery {
 impl<S: Store> Node<S> {
     /// When to try the next call or source. It is `None` while nothing is to be repaired.
     pub(super) fn repair_deadline(&self) -> Option<Instant> {
-        (self.history.lacks().is_some() || self.repair.recovery.is_some()).then_some(self.repair.next_at)
+        (self.log.lacks().is_some() || self.repair.recovery.is_some()).then_some(self.repair.next_at)
     }
 
     /// Does what has become due for the catch-up and the recovery.
@@ -104,18 +104,17 @@ impl<S: Store> Node<S> {
 
     /// Begins a catch-up if this node needs one. A trusted voter is the likeliest to be complete.
     fn choose_source(&mut self, now: Now, out: &mut Outbox) {
-        let lacks =
-            self.history.lacks().filter(|lacks| self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.history.is_joining());
-        let Some((founding, lacks)) = self.history.founding().zip(lacks) else { return };
+        let lacks = self.log.lacks().filter(|lacks| self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.log.is_joining());
+        let Some((founding, lacks)) = self.log.founding().zip(lacks) else { return };
         let members = &self.membership;
-        let is_believed = |id| members.speaks_for_history(id) && self.history.takes_state_from(members, id);
+        let is_believed = |id| members.speaks_for_log(id) && self.log.takes_state_from(members, id);
         // The records of the founder may still come, but those that were damaged here perhaps never.
-        let may_give_up = self.history.is_only_voter() && (lacks > 0 || founding.founder == self.id());
+        let may_give_up = self.log.is_only_voter() && (lacks > 0 || founding.founder == self.id());
         let live = || members.others().map(|(member, _)| member.id).filter(|id| members.is_live(*id) && is_believed(*id));
-        let is_likely = |id: &NodeId| members.trusts(*id) && self.history.voters().voters.contains(id) && self.repair.failures % 3 < 2;
+        let is_likely = |id: &NodeId| members.trusts(*id) && self.log.voters().voters.contains(id) && self.repair.failures % 3 < 2;
         match live().filter(is_likely).choose(&mut self.rng).or_else(|| live().choose(&mut self.rng)) {
             source if may_give_up && (source.is_none() || self.repair.failures >= MAX_FAILURES) => {
-                self.on_caught_up(now, self.history.decided(), out);
+                self.on_caught_up(now, self.log.decided(), out);
             }
             Some(source) => self.begin_catch_up(source, Some((founding.id, lacks))),
             None => self.repair.failures = self.repair.failures.saturating_add(1),
@@ -124,9 +123,7 @@ impl<S: Store> Node<S> {
 
     /// Whether this node has looked in vain for a node to catch up from.
     pub(super) fn has_no_source(&self) -> bool {
-        self.history.lacks().is_some()
-            && self.repair.failures >= MAX_FAILURES
-            && !self.repair.catch_up.as_ref().is_some_and(CatchUp::has_begun)
+        self.log.lacks().is_some() && self.repair.failures >= MAX_FAILURES && !self.repair.catch_up.as_ref().is_some_and(CatchUp::has_begun)
     }
 
     fn on_caught_up(&mut self, now: Now, slot: u64, out: &mut Outbox) {
@@ -135,10 +132,10 @@ impl<S: Store> Node<S> {
             recovery.uncopied.pop();
             return;
         }
-        let slot = if is_planted(Bug::SlotAtEnd) { slot.max(self.history.decided()) } else { slot };
+        let slot = if is_planted(Bug::SlotAtEnd) { slot.max(self.log.decided()) } else { slot };
         self.counters.catch_ups += 1;
         self.repair.saving = Some(slot);
-        self.with_history(now, out, |replica, _, out| replica.on_caught_up(slot, out));
+        self.with_log(now, out, |replica, _, out| replica.on_caught_up(slot, out));
     }
 
     /// A call of a catch-up was answered.
@@ -173,9 +170,9 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// This node belongs to another history now.
-    pub(super) fn on_history_replaced(&mut self, out: &mut Outbox) {
-        let founding = self.history.founding().filter(|founding| founding.founder == self.id());
+    /// This node belongs to another log now.
+    pub(super) fn on_log_replaced(&mut self, out: &mut Outbox) {
+        let founding = self.log.founding().filter(|founding| founding.founder == self.id());
         if let Some(Recovery { call, is_founding, .. }) = self.repair.recovery.take() {
             out.push(Output::Reply(call, Reply::Recover(founding.filter(|_| is_founding).ok_or(RecoverError::Interrupted))));
         }
@@ -193,7 +190,7 @@ impl<S: Store> Node<S> {
             RecoverError::NotFounder
         } else if self.repair.recovery.is_some() {
             RecoverError::Busy
-        } else if self.concluding || self.leaving || self.history.is_joining() {
+        } else if self.concluding || self.leaving || self.log.is_joining() {
             RecoverError::Interrupted
         } else {
             let awaited = self.freeze_all(now, false, out);
@@ -206,7 +203,7 @@ impl<S: Store> Node<S> {
 
     /// Tells this node and all live trusted members to stop voting, or to vote again. Returns the members.
     fn freeze_all(&mut self, now: Now, is_over: bool, out: &mut Outbox) -> BTreeSet<NodeId> {
-        let (ancestor, timeline) = self.history.founding().map(|founding| (founding.ancestor(), founding.timeline())).unzip();
+        let (ancestor, timeline) = self.log.founding().map(|founding| (founding.ancestor(), founding.timeline())).unzip();
         let freeze = Freeze { ancestor, timeline: timeline.unwrap_or(0), is_over };
         self.freeze(now, freeze, out);
         let others = self.membership.others().map(|(member, _)| member.id);
@@ -217,10 +214,10 @@ impl<S: Store> Node<S> {
     }
 
     fn freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) {
-        let ours = self.history.founding().filter(|founding| Some(founding.ancestor()) == freeze.ancestor);
+        let ours = self.log.founding().filter(|founding| Some(founding.ancestor()) == freeze.ancestor);
         if ours.is_some_and(|founding| founding.timeline() <= freeze.timeline) {
             let until = if freeze.is_over { now.instant } else { now.instant + FREEZE };
-            self.with_history(now, out, |replica, world, out| replica.freeze(world, until, out));
+            self.with_log(now, out, |replica, world, out| replica.freeze(world, until, out));
         }
     }
 
@@ -235,7 +232,7 @@ impl<S: Store> Node<S> {
         for hash in self.writes.pinned() {
             pinned.extend(self.records.holds(hash)?.then_some(hash));
         }
-        let (founding, decided, accepted) = (self.history.founding(), self.history.decided(), self.history.accepted_batches().clone());
+        let (founding, decided, accepted) = (self.log.founding(), self.log.decided(), self.log.accepted_batches().clone());
         Ok(Frozen { founding, decided, accepted, pinned, votes: self.votes })
     }
 
@@ -273,16 +270,16 @@ impl<S: Store> Node<S> {
         survivors.insert(self.id(), own);
         let timeline = survivors.values().filter_map(|frozen| Some(frozen.founding?.timeline().saturating_add(1))).max();
         self.merge_records(now, self.id(), undecided_versions(&survivors), Via::CatchUp, out)?;
-        self.with_history(now, out, |replica, world, out| replica.found_again(world, ancestor.zip(timeline), &voters, out));
+        self.with_log(now, out, |replica, world, out| replica.found_again(world, ancestor.zip(timeline), &voters, out));
         Ok(())
     }
 
-    /// Founds a new history if this node can never reach a voter of its present one, and a client needs one.
+    /// Founds a new log if this node can never reach a voter of its present one, and a client needs one.
     fn found_if_stranded(&mut self, now: Now, out: &mut Outbox) {
-        let is_stranded = crate::writes::is_stranded(&self.history, &self.membership) && self.contacts.introduced().is_empty();
-        let is_needed = || self.writes.has_clients() || self.history.pending().next().is_some();
+        let is_stranded = crate::writes::is_stranded(&self.log, &self.membership) && self.contacts.introduced().is_empty();
+        let is_needed = || self.writes.has_clients() || self.log.pending().next().is_some();
         if is_stranded && is_needed() && now.instant >= self.started + LISTENING {
-            self.with_history(now, out, |replica, world, out| replica.found_again(world, None, &[], out));
+            self.with_log(now, out, |replica, world, out| replica.found_again(world, None, &[], out));
         }
     }
 }

@@ -62,7 +62,7 @@ impl<S: Store> Node<S> {
         Digest {
             root: self.records.summary().root(),
             members: self.membership.fingerprint() ^ self.placement.fingerprint().map_or(0, u64::from),
-            history: self.history.fingerprint(),
+            log: self.log.fingerprint(),
             occupied: self.sync.is_occupied(&self.membership, now.instant),
         }
     }
@@ -72,23 +72,23 @@ impl<S: Store> Node<S> {
     pub(super) fn compare(&mut self, now: Now, peer: NodeId, theirs: Digest, out: &mut Outbox) -> Compared {
         let ours = self.digest(now);
         let members = (ours.members != theirs.members).then(|| self.membership.fingerprint());
-        let history = self.history.head().filter(|_| ours.history != theirs.history);
+        let log = self.log.head().filter(|_| ours.log != theirs.log);
         let (grants, layout) = (self.ledger_fingerprint(peer), members.and(self.placement.fingerprint()));
         let unreached = self.membership.is_silent(peer);
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
             self.sync.close_session(&self.membership, peer);
             self.on_reconciled(peer);
-            return Compared { members, history, grants, layout, unreached, ..Compared::default() };
+            return Compared { members, log, grants, layout, unreached, ..Compared::default() };
         }
         let (sketch, cells) = self.with_sync(now, out, |sync, cx| sync.open_session(cx, peer, theirs.occupied)).unzip();
-        Compared { members, history, grants, layout, unreached, root: Some(ours.root), sketch, cells: cells.unwrap_or_default() }
+        Compared { members, log, grants, layout, unreached, root: Some(ours.root), sketch, cells: cells.unwrap_or_default() }
     }
 
     /// The answer to an exchange that this node opened.
     pub(super) fn on_compared(&mut self, now: Now, peer: NodeId, theirs: Compared, out: &mut Outbox) {
         self.sync.on_exchanged(peer);
         self.check_reachability(now, peer, theirs.unreached, out);
-        self.compare_histories(now, peer, theirs.history, out);
+        self.compare_logs(now, peer, theirs.log, out);
         let Some(target) = self.membership.target(peer) else { return };
         let equal = theirs.members.is_none_or(|members| members == self.membership.fingerprint());
         self.compare_members(now, &target, equal, out);
@@ -196,10 +196,10 @@ impl<S: Store> Node<S> {
         let is_behind = !is_urgent && self.records.store().is_behind();
         let has_room =
             if via == Via::CatchUp { self.records.store().has_room_for_log() } else { self.records.has_room_on_disk(entries.len()) };
-        let (room, has_room, history) = (self.records.room(), has_room && !is_behind, self.history_writer_id());
+        let (room, has_room, log) = (self.records.room(), has_room && !is_behind, self.log_writer_id());
         // A list must show the state after one slot. So it begins again if versions come before their slots, and
         // steady writes would starve it.
-        let waits_for_log = via != Via::CatchUp && self.history.is_complete() && self.writes.is_listing(now.instant);
+        let waits_for_log = via != Via::CatchUp && self.log.is_complete() && self.writes.is_listing(now.instant);
         let mut changes: Vec<(RecordKey, Record, Record)> = Vec::with_capacity(entries.len().min(room));
         let mut met = BTreeSet::new();
         for (key, RecordEntry { id, versions }) in entries {
@@ -224,7 +224,7 @@ impl<S: Store> Node<S> {
             if self.is_evidence(id) && self.is_outwritten(now, &before, &versions) {
                 return Ok(vec![]);
             }
-            let is_early = versions.versions().iter().any(|version| Some(version.writer) == history && !before.covers(version));
+            let is_early = versions.versions().iter().any(|version| Some(version.writer) == log && !before.covers(version));
             if is_early && !is_planted(Bug::ListAhead) {
                 if waits_for_log {
                     continue;
@@ -304,8 +304,8 @@ impl<S: Store> Node<S> {
         if now.instant < self.sync.next_exchange() {
             return;
         }
-        self.sync.schedule_exchange(now.instant, self.history_clients.wants_company(), &mut self.rng);
-        if self.history_clients.wants_company() {
+        self.sync.schedule_exchange(now.instant, self.log_clients.wants_company(), &mut self.rng);
+        if self.log_clients.wants_company() {
             // As long as fewer than two are met, one of these is a stranger.
             self.membership.pick_some(2, &[], &mut self.rng).into_iter().for_each(|peer| self.begin_exchange(now, peer, out));
         } else if let Some(peer) = self.membership.pick(&mut self.rng) {

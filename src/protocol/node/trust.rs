@@ -258,7 +258,7 @@ impl<S: Store> Node<S> {
                 Some(Expulsion { scope: Scope::Owner, .. }) => self.membership.owner_of(id) == Some(member.owner()),
                 _ => id == member.id,
             };
-            let voters = self.history.epoch().voters.iter().copied();
+            let voters = self.log.epoch().voters.iter().copied();
             let voting: Vec<NodeId> = voters.filter(|id| is_meant(*id) && self.membership.is_live(*id)).collect();
             if voting.is_empty() || now.instant >= until {
                 self.expel(now, call, member, out);

@@ -30,7 +30,7 @@ impl<S: Store> Node<S> {
         self.notice_reachability(now, out);
         self.repair_records(now, out)?;
         self.order_writes(now, out)?;
-        self.keep_history(now, out);
+        self.keep_log(now, out);
         self.sync.end_waits(now.instant, out);
         self.with_sync(now, out, |sync, cx| sync.show_records(cx))?;
         self.place_payloads(now, out)?;

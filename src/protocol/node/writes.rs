@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::calls::{ClientCall, PeerCall, TransferId};
-use crate::history::disk::HistoryChange;
-use crate::history::outcome::{Outcomes, PinChange, RequestId};
 use crate::io::{Barrier, Outbox, Output, Persist, RecordChange, Refusal, Reply, Unavailable, Write, WriteError};
+use crate::log::disk::LogChange;
+use crate::log::outcome::{Outcomes, PinChange, RequestId};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::MemberState;
@@ -24,18 +24,18 @@ use crate::sync::reconciliation::BUSY;
 use crate::wire::{LastVote, LastVoteRequest, PinRequest, Submission, Submitted};
 use crate::writes::{Context, Effect, Writes, consistency};
 
-/// How long after its start a node that has met no other one listens, before it founds a history unasked.
+/// How long after its start a node that has met no other one listens, before it founds a log unasked.
 pub(super) const LISTENING: Duration = Duration::from_secs(2);
 
 /// The slots of outcomes that these changes decide.
-fn decided_outcomes(changes: &[HistoryChange]) -> impl Iterator<Item = (u64, &Outcomes)> {
+fn decided_outcomes(changes: &[LogChange]) -> impl Iterator<Item = (u64, &Outcomes)> {
     changes.iter().filter_map(|change| {
-        if let HistoryChange::Accept(slot, accepted) = change
+        if let LogChange::Accept(slot, accepted) = change
             && is_planted(Bug::MergeAtAccept)
         {
             return Some((*slot, accepted.batch.outcomes()?));
         }
-        if let HistoryChange::Decide(slot, batch, _) = change { Some((*slot, batch.outcomes()?)) } else { None }
+        if let LogChange::Decide(slot, batch, _) = change { Some((*slot, batch.outcomes()?)) } else { None }
     })
 }
 
@@ -43,13 +43,13 @@ impl<S: Store> Node<S> {
     /// Whether every acknowledged write is in this node's store, because it is the only voter. Reads then need no
     /// [`crate::Command::Barrier`].
     pub fn needs_no_barrier(&self) -> bool {
-        let history = &self.history;
-        history.is_only_voter() && history.is_complete() && !history.abstains() && !history.is_superseded()
+        let log = &self.log;
+        log.is_only_voter() && log.is_complete() && !log.abstains() && !log.is_superseded()
     }
 
-    /// The writer of the versions that this node's history decides.
-    pub fn history_writer_id(&self) -> Option<NodeId> {
-        self.history.founding().map(|founding| founding.writer_id(self.network()))
+    /// The writer of the versions that this node's log decides.
+    pub fn log_writer_id(&self) -> Option<NodeId> {
+        self.log.founding().map(|founding| founding.writer_id(self.network()))
     }
 
     /// The request of a client that waits for an ordered write, for the simulator's checks.
@@ -64,16 +64,15 @@ impl<S: Store> Node<S> {
 
     /// Runs one step of [`Writes`], and performs its effects.
     pub(super) fn with_writes<T>(&mut self, now: Now, out: &mut Outbox, step: impl FnOnce(&mut Writes, &mut Context<'_, S>) -> T) -> T {
-        let Self { writes, membership: members, credentials, records, history, placement, transfers, clock, rng, counters, .. } = self;
+        let Self { writes, membership: members, credentials, records, log, placement, transfers, clock, rng, counters, .. } = self;
         let credentials = credentials.as_ref();
-        let mut cx =
-            Context { now, members, credentials, records, history, placement, transfers, clock, rng, counters, effects: Vec::new() };
+        let mut cx = Context { now, members, credentials, records, log, placement, transfers, clock, rng, counters, effects: Vec::new() };
         let result = step(writes, &mut cx);
         for effect in cx.effects {
             match effect {
                 Effect::Call(target, request, peer, asked) => self.call(target, request, Purpose::Write(peer, asked), out),
                 Effect::Answer(call, answer) => out.push(Output::Answer(call, Ok(self.envelope(answer)))),
-                Effect::FetchSlots(node) => self.with_history(now, out, |replica, world, out| replica.fetch_from(world, node, out)),
+                Effect::FetchSlots(node) => self.with_log(now, out, |replica, world, out| replica.fetch_from(world, node, out)),
                 Effect::Written(call, mut written, copies, timeout) => {
                     self.counters.writes += 1;
                     if let Some(payload) = written.payload.as_ref().filter(|_| written.is_repeat) {
@@ -110,8 +109,8 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_last_vote(&self, now: Now, asked: LastVoteRequest) -> LastVote {
-        let is_ours = self.history.founding().is_some_and(|founding| founding.id == asked.history);
-        LastVote { slot: self.history.last_vote().filter(|_| is_ours), time: now.wall }
+        let is_ours = self.log.founding().is_some_and(|founding| founding.id == asked.log);
+        LastVote { slot: self.log.last_vote().filter(|_| is_ours), time: now.wall }
     }
 
     /// A peer asks for pins. Returns a refusal, or `None` if the answer goes out as an output of its own.
@@ -141,16 +140,16 @@ impl<S: Store> Node<S> {
     pub(super) fn order_writes(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         self.with_writes(now, out, Writes::advance)?;
         if self.writes.has_clients() && self.may_found_unasked(now) {
-            self.history_clients.found_at(now.instant);
+            self.log_clients.found_at(now.instant);
         }
         self.announce_writes(now, out);
-        if self.writes.has_work(self.history.decided()) && self.history.is_open() {
-            let changes = std::mem::take(&mut self.history_clients.changes);
+        if self.writes.has_work(self.log.decided()) && self.log.is_open() {
+            let changes = std::mem::take(&mut self.log_clients.changes);
             let unmerged: Vec<&Outcomes> = decided_outcomes(&changes).map(|(_, outcomes)| outcomes).collect();
             let judged = self.with_writes(now, out, |writes, cx| writes.judge(cx, &unmerged));
-            self.history_clients.changes = changes;
+            self.log_clients.changes = changes;
             match judged? {
-                Some(outcomes) => self.with_history(now, out, |replica, world, out| replica.propose(world, outcomes, out)),
+                Some(outcomes) => self.with_log(now, out, |replica, world, out| replica.propose(world, outcomes, out)),
                 None => self.announce_writes(now, out),
             }
         }
@@ -158,18 +157,18 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Tells the history whether there are writes to order.
+    /// Tells the log whether there are writes to order.
     fn announce_writes(&mut self, now: Now, out: &mut Outbox) {
-        let has_writes = self.writes.has_work(self.history.decided());
+        let has_writes = self.writes.has_work(self.log.decided());
         // An only voter goes on with a full disk, because nobody else could order its deletes.
-        let is_full = !self.history.is_only_voter() && !self.records.store().has_room_for_log();
-        self.with_history(now, out, |replica, world, out| replica.on_writes(world, has_writes, is_full, out));
+        let is_full = !self.log.is_only_voter() && !self.records.store().has_room_for_log();
+        self.with_log(now, out, |replica, world, out| replica.on_writes(world, has_writes, is_full, out));
     }
 
-    /// Whether to found a history because no bootstrap node will name a founder. Up to three nodes all vote from the
-    /// beginning, so at most one of their histories finds a majority.
+    /// Whether to found a log because no bootstrap node will name a founder. Up to three nodes all vote from the
+    /// beginning, so at most one of their logs finds a majority.
     fn may_found_unasked(&self, now: Now) -> bool {
-        if !self.standalone || self.credentials.is_some() || self.history.founding().is_some() {
+        if !self.standalone || self.credentials.is_some() || self.log.founding().is_some() {
             return false;
         }
         let (met, registrations) = (self.membership.met_count(), self.contacts.registrations());
@@ -184,11 +183,11 @@ impl<S: Store> Node<S> {
     /// Adds the versions of the slots that a persist decides to it, and the changes of the pins.
     pub(super) fn apply_outcomes(&mut self, now: Now, persist: &mut Persist, out: &mut Outbox) -> Result<(), StoreError> {
         // Until it is durable, nobody but this node has the decision of an only voter.
-        let is_own = self.history.voters().is_only(self.id());
-        let history = self.history.founding().map(|founding| founding.id).unwrap_or_default();
+        let is_own = self.log.voters().is_only(self.id());
+        let log = self.log.founding().map(|founding| founding.id).unwrap_or_default();
         let mut changed = BTreeMap::new();
-        for (slot, outcomes) in decided_outcomes(&persist.history) {
-            self.writes.on_decided(slot, outcomes, history);
+        for (slot, outcomes) in decided_outcomes(&persist.log) {
+            self.writes.on_decided(slot, outcomes, log);
             let is_skipped = is_planted(Bug::FullSkips) && !self.records.has_room_on_disk(0);
             for (outcome, version) in outcomes.versions().filter(|_| !is_skipped) {
                 let key = self.records.key(outcome.request.blob);

@@ -4,7 +4,7 @@
 //! A periodic capacity check updates this node's offer, and marks nodes that have been down for too long so that repair
 //! replaces their copies.
 //!
-//! 1. The node that creates the message history (the consensus log) also chooses the initial settings of a new network.
+//! 1. The node that creates the log also chooses the initial settings of a new network.
 //! 2. Every node has an owner, and the founder is the owner who created the network. Only the founder's nodes change
 //!    the settings. A node accepts settings only from nodes of the founder or of its own owner.
 //! 3. A node accepts an offer only from a peer that belongs to the founder, to this node's owner, or to the owner of
@@ -51,9 +51,9 @@ impl Placement {
     }
 
     /// Brings the layout up to date with this node's disk and with the members.
-    pub(crate) fn check_capacity(&mut self, cx: &mut Context<'_, impl Store>, founded_history: bool) -> Result<(), StoreError> {
+    pub(crate) fn check_capacity(&mut self, cx: &mut Context<'_, impl Store>, founded_log: bool) -> Result<(), StoreError> {
         if let (None, Some(copies)) = (self.layout.settings, self.config.copies)
-            && founded_history
+            && founded_log
             && cx.members.me().owner() == OwnerId::FOUNDER
         {
             self.layout.settings = Some(NetworkSettings { copies, ..NetworkSettings::default() });

@@ -155,7 +155,7 @@ impl Placement {
             shares_zone: zone(id).is_some() && zone(id) == zone(me),
         };
         let others = members.others().map(|(member, _)| member.id);
-        others.filter(|id| members.is_live(*id) && members.speaks_for_history(*id)).map(describe).collect()
+        others.filter(|id| members.is_live(*id) && members.speaks_for_log(*id)).map(describe).collect()
     }
 
     /// The peers for whose copy of so many bytes a write waits. Without any, one copy is enough.

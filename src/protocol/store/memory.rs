@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use crate::history::disk::HistoryStore;
-use crate::history::memory::MemoryHistory;
-use crate::history::outcome::Pin;
+use crate::log::disk::LogStore;
+use crate::log::memory::MemoryLog;
+use crate::log::outcome::Pin;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
@@ -19,7 +19,7 @@ use crate::model::record::Record;
 use crate::store::{Missing, Store};
 
 /// A map of records, empty at first, with either no payload or every payload. A clone is the same store. It
-/// keeps every payload, always has room, and has no layout, keys or history.
+/// keeps every payload, always has room, and has no layout, keys or log.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
     rows: Rc<RefCell<BTreeMap<RecordKey, (StateHash, Record)>>>,
@@ -135,8 +135,8 @@ impl Store for MemoryStore {
         true
     }
 
-    fn history(&self) -> &dyn HistoryStore {
-        static NONE: LazyLock<MemoryHistory> = LazyLock::new(MemoryHistory::default);
+    fn log(&self) -> &dyn LogStore {
+        static NONE: LazyLock<MemoryLog> = LazyLock::new(MemoryLog::default);
         &*NONE
     }
 }

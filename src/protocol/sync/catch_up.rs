@@ -44,7 +44,7 @@ pub(crate) enum Progress {
 #[derive(Debug)]
 pub(crate) struct CatchUp {
     pub(crate) source: NodeId,
-    /// The history and the slot that the source must have applied; `None` if any records will do.
+    /// The log and the slot that the source must have applied; `None` if any records will do.
     needs: Option<(Uuid, u64)>,
     /// The source's incarnation and applied slot, once it has named them.
     began: Option<(u64, u64)>,
@@ -108,7 +108,7 @@ impl CatchUp {
     }
 
     pub(crate) fn on_partitions(&mut self, answer: &PartitionsAnswer, incarnation: u64, records: &Records<impl Store>, now: Instant) {
-        let applied = answer.applied.filter(|(history, slot)| self.needs.is_none_or(|needs| needs.0 == *history && needs.1 <= *slot));
+        let applied = answer.applied.filter(|(log, slot)| self.needs.is_none_or(|needs| needs.0 == *log && needs.1 <= *slot));
         if applied.is_none() && self.needs.is_some() {
             return self.on_failed(false, now);
         }
@@ -145,7 +145,7 @@ impl CatchUp {
             let ours = records.record(key)?;
             // Plain versions of other blobs are outside every guarantee, and a guest could make them impossible to merge.
             let is_object = entry.id.is_of_key() && entry.id.owner() == Some(OwnerId::FOUNDER);
-            let is_dropped = |version: &crate::Version| (is_object || version.writer.is_history()) && !ours.covers(version);
+            let is_dropped = |version: &crate::Version| (is_object || version.writer.is_log()) && !ours.covers(version);
             if seen.contains(&key.hash) && entry.versions.versions().iter().any(is_dropped) {
                 self.differing.push_back(key.hash);
             }

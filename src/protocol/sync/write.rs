@@ -59,11 +59,8 @@ pub(crate) fn new_version(
     if is_planted(Bug::WinnerCoveredAlone) {
         clock = before.winner().map(|winner| winner.clock.clone()).unwrap_or_default();
     }
-    let floor = if is_planted(if writer.is_history() { Bug::StampOfClock } else { Bug::StampOfTheTime }) {
-        Stamp::default()
-    } else {
-        clock.greatest()
-    };
+    let floor =
+        if is_planted(if writer.is_log() { Bug::StampOfClock } else { Bug::StampOfTheTime }) { Stamp::default() } else { clock.greatest() };
     let stamp = hybrid_clock.stamp(now.wall, floor);
     if stamp >= Stamp::END {
         return Err(Rejection::StampsExhausted);
@@ -76,7 +73,7 @@ pub(crate) fn new_version(
         // A change of a bucket's settings keeps those of later releases.
         version.more.clone_from(&changed.more);
     }
-    if version_size(&version) + HEADROOM > MAX_BYTES { Err(Rejection::HistoryTooLong) } else { Ok(version) }
+    if version_size(&version) + HEADROOM > MAX_BYTES { Err(Rejection::ClockTooLong) } else { Ok(version) }
 }
 
 #[cfg(test)]

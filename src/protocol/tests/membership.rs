@@ -119,7 +119,7 @@ impl Played {
             | Request::Submit(_)
             | Request::Barrier(_)
             | Request::Freeze(_)
-            | Request::History(_) => Answer::Taken(Taken {}),
+            | Request::Log(_) => Answer::Taken(Taken {}),
         };
         self.made.push(Made { at: self.now, to, incarnation: envelope.incarnation, request: envelope.body });
         let (at, result) = if self.silent.contains(&to) {

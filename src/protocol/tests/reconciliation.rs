@@ -312,7 +312,7 @@ fn who_finds_no_place_keeps_exchanging_and_comes_back_later() {
     // Four other nodes hold the places. The node that gives the places has met them, as it has met the first node.
     pair.theirs = Side::new(2, &[1, 3, 4, 5, 6], pair.theirs.store.clone());
     for n in 3..7 {
-        let digest = Request::Exchange(Digest { root: Root::default(), members: 0, history: None, occupied: false });
+        let digest = Request::Exchange(Digest { root: Root::default(), members: 0, log: None, occupied: false });
         let from = Envelope {
             version: gossip_cdn_protocol::wire::VERSION,
             cluster: "test".into(),

@@ -14,7 +14,7 @@ use super::{
     Taken,
 };
 use super::{Freeze, Frozen, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission, Submitted};
-use crate::history::rpc::{HistoryAnswer, HistoryCall};
+use crate::log::rpc::{LogAnswer, LogCall};
 use crate::model::horizon::Horizon;
 use crate::model::layout::Layout;
 
@@ -147,8 +147,8 @@ calls! {
         /// Does the receiver reach the sender at that address? The receiver finds out with the same request. Both use a
         /// new connection, and never a relay.
         Callback(Probe) -> Probe, "callback", CALLBACK, "probe";
-        /// About the message history.
-        History(Box<HistoryCall>) -> History, "history", SMALL_CALL, "messages";
+        /// About the log.
+        Log(Box<LogCall>) -> Log, "history", SMALL_CALL, "messages";
         /// Asks the receiver to fetch and keep the bytes of writes that are about to be ordered.
         Pin(PinRequest) -> Pin, "pin", SMALL_CALL, "payload";
         /// Writes for the coordinator to order.
@@ -187,8 +187,8 @@ calls! {
         Probe(Probed);
         /// To [`Request::Snapshot`].
         Snapshot(SnapshotAnswer);
-        /// To [`Request::History`].
-        History(Box<HistoryAnswer>);
+        /// To [`Request::Log`].
+        Log(Box<LogAnswer>);
         /// To [`Request::Pin`].
         Pin(PinAnswer);
         /// To [`Request::Submit`].
@@ -207,14 +207,14 @@ fn read<'a, T: Deserialize<'a>, U>(json: &'a [u8], wrap: fn(T) -> U) -> Result<E
     Ok(Envelope { version, cluster, sender, incarnation, body: wrap(body) })
 }
 
-impl Rules for Box<HistoryCall> {
+impl Rules for Box<LogCall> {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         Ok(self.ask.validate(horizon)?)
     }
 }
 
-impl Rules for Box<HistoryAnswer> {
+impl Rules for Box<LogAnswer> {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
-        Ok(HistoryAnswer::validate(self, horizon)?)
+        Ok(LogAnswer::validate(self, horizon)?)
     }
 }

@@ -94,10 +94,10 @@ pub struct Join {
     pub program: Option<Program>,
     /// The nodes it exchanged with since the last time.
     pub exchanged: BTreeSet<NodeId>,
-    /// The message history that it belongs to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<Uuid>,
-    /// The node would found a history if it were named: it belongs to none, and it asks the first bootstrap node of its
+    /// The log that it belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "history")]
+    pub log: Option<Uuid>,
+    /// The node would found a log if it were named: it belongs to none, and it asks the first bootstrap node of its
     /// list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_found: bool,
@@ -127,7 +127,7 @@ impl Program {
 pub struct Introduction {
     /// Members to talk to.
     pub members: Vec<Member>,
-    /// The bootstrap node names the node that asked: it founds the network's message history, unless it belongs to one.
+    /// The bootstrap node names the node that asked: it founds the network's log, unless it belongs to one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub founder: bool,
 }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most, packed, validate_entries};
-use crate::history::rpc::Head;
+use crate::log::rpc::Head;
 use crate::model::horizon::Horizon;
 use crate::model::item::{Item, KeyHash};
 use crate::model::sketch::{Cell, MAX_CELLS};
@@ -19,9 +19,9 @@ pub struct Digest {
     /// The fingerprints of member list and layout, joined by XOR.
     #[serde(rename = "m")]
     pub members: u64,
-    /// Fingerprint of the message history; absent if the node belongs to none.
+    /// Fingerprint of the log; absent if the node belongs to none.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<u64>,
+    pub log: Option<u64>,
     /// The sender reconciles with another node, or waits before it asks again, so it has no use for cells.
     #[serde(rename = "o", default, skip_serializing_if = "std::ops::Not::not")]
     pub occupied: bool,
@@ -33,9 +33,9 @@ pub struct Compared {
     /// The answering node's fingerprint of the member list, if that list or the layout differs.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub members: Option<u64>,
-    /// The answering node's message history, if the fingerprints differ.
+    /// The answering node's log, if the fingerprints differ.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<Head>,
+    pub log: Option<Head>,
     /// The fingerprint of the answering node's ledger, if that has entries and the caller has the same owner.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<u64>,
@@ -87,7 +87,7 @@ pub struct PartitionsAnswer {
     /// One for each of the 256, in order.
     #[serde(with = "packed")]
     pub roots: Vec<Root>,
-    /// The sender's history and a slot of it, if these records cover all versions up to that slot.
+    /// The sender's log and a slot of it, if these records cover all versions up to that slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<(uuid::Uuid, u64)>,
 }

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{BodyError, RecordEntry, Rules, at_most, validate_entries};
-use crate::history::disk::Founding;
-use crate::history::ordered::{Accepted, MAX_BATCH};
-use crate::history::outcome::RequestId;
-use crate::history::rpc::validate_accepted;
+use crate::log::disk::Founding;
+use crate::log::ordered::{Accepted, MAX_BATCH};
+use crate::log::outcome::RequestId;
+use crate::log::rpc::validate_accepted;
 use crate::model::admission::Seal;
 use crate::model::condition::Condition;
 use crate::model::horizon::Horizon;
@@ -44,7 +44,7 @@ pub struct WriteRequest {
     /// The settings of the blob's bucket, if they must be live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BlobId>,
-    /// The requester's versions of the blob and of these settings that this history did not write. Gossip may not have
+    /// The requester's versions of the blob and of these settings that this log did not write. Gossip may not have
     /// brought them to the coordinator yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<RecordEntry>,
@@ -71,9 +71,9 @@ impl WriteRequest {
 /// Requests for the coordinator. A voter that does not coordinate passes them on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
-    /// The history that is to decide them.
+    /// The log that is to decide them.
     #[serde(rename = "h")]
-    pub history: Uuid,
+    pub log: Uuid,
     /// The requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<WriteRequest>,
@@ -85,7 +85,7 @@ pub struct Submission {
 /// The answer to a [`Submission`]. The outcomes come through the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
-    /// Whether the receiver is a voter of that history that is able to judge writes.
+    /// Whether the receiver is a voter of that log that is able to judge writes.
     pub taken: bool,
     /// The coordinator that it follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,9 +96,9 @@ pub struct Submitted {
 /// failed, and after a second at the latest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinRequest {
-    /// The history that is to decide the writes.
+    /// The log that is to decide the writes.
     #[serde(rename = "h")]
-    pub history: Uuid,
+    pub log: Uuid,
     /// The pins.
     pub pins: Vec<WantedPin>,
 }
@@ -140,15 +140,15 @@ pub enum PinState {
 /// The question of a read barrier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastVoteRequest {
-    /// The sender's history.
+    /// The sender's log.
     #[serde(rename = "h")]
-    pub history: Uuid,
+    pub log: Uuid,
 }
 
 /// The answer to a [`LastVoteRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastVote {
-    /// The greatest slot that the receiver has accepted or decided. Absent if it belongs to another history, or may
+    /// The greatest slot that the receiver has accepted or decided. Absent if it belongs to another log, or may
     /// have forgotten a vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u64>,
@@ -159,7 +159,7 @@ pub struct LastVote {
 /// Tells a node that a recovery begins, or has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freeze {
-    /// The first history of the line that is recovered. A node of another line goes on voting.
+    /// The first log of the line that is recovered. A node of another line goes on voting.
     pub ancestor: Option<Uuid>,
     /// The sender's timeline. A node of a later one goes on voting too, because the call may arrive after the recovery.
     pub timeline: u16,
@@ -170,7 +170,7 @@ pub struct Freeze {
 /// What a node had when it stopped voting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frozen {
-    /// Its history.
+    /// Its log.
     pub founding: Option<Founding>,
     /// The last slot decided there.
     pub decided: u64,

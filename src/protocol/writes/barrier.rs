@@ -94,7 +94,7 @@ pub(super) struct Barriers {
 
 /// How many voters a lane needs.
 fn needed(lane: usize, cx: &Context<'_, impl Store>) -> usize {
-    let voters = cx.history.voters().voters.len();
+    let voters = cx.log.voters().voters.len();
     if lane == 0 { voters.div_ceil(2) } else { voters / 2 + 1 }
 }
 
@@ -192,19 +192,19 @@ impl Lane {
 
     /// Lets the readers pass whose slot is applied.
     fn finish(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let epoch = cx.history.voters().number;
+        let epoch = cx.log.voters().number;
         if self.applying.front().or(self.asking.front()).is_some_and(|round| round.epoch != epoch) && !is_planted(Bug::BarrierOldEpoch) {
             return self.begin_again();
         }
-        let is_current = cx.history.is_complete() && !cx.history.is_superseded();
-        while let Some(round) = self.applying.pop_front_if(|round| is_current && round.slot.0 <= cx.history.applied()) {
+        let is_current = cx.log.is_complete() && !cx.log.is_superseded();
+        while let Some(round) = self.applying.pop_front_if(|round| is_current && round.slot.0 <= cx.log.applied()) {
             for reader in round.readers {
                 cx.output(reply(reader.call, Ok(if reader.wants_time { round.time.0 } else { round.early_versions })));
             }
         }
         let Some(round) = self.applying.front_mut().filter(|round| round.ask_at <= cx.now.instant) else { return };
         round.ask_at = cx.now.instant + REPEAT;
-        if round.slot.0 > cx.history.decided() {
+        if round.slot.0 > cx.log.decided() {
             cx.effects.extend(round.slot.1.filter(|voter| *voter != cx.me()).map(Effect::FetchSlots));
             queue.want_slot(cx, round.slot.0, true);
         }
@@ -220,15 +220,15 @@ impl Lane {
             }
             readers.is_empty()
         };
-        let why = if cx.history.is_complete() { Unavailable::NoMajority } else { Unavailable::CatchingUp };
+        let why = if cx.log.is_complete() { Unavailable::NoMajority } else { Unavailable::CatchingUp };
         while self.applying.pop_front_if(|round| refuse(cx, &mut round.readers, why)).is_some() {}
         while self.asking.pop_front_if(|round| refuse(cx, &mut round.readers, Unavailable::NoMajority)).is_some() {}
-        refuse(cx, &mut self.waiting, if cx.history_id().is_some() { Unavailable::NoMajority } else { Unavailable::NoHistory });
+        refuse(cx, &mut self.waiting, if cx.log_id().is_some() { Unavailable::NoMajority } else { Unavailable::NoLog });
     }
 
     /// Begins a round if one is due, and asks the voters that are due. Returns true when a round has all its answers.
     fn ask(&mut self, cx: &mut Context<'_, impl Store>, needed: usize, rounds: &mut u64, round_trips: &RoundTrips) -> bool {
-        let Some(history) = cx.history_id() else {
+        let Some(log) = cx.log_id() else {
             self.begin_again();
             return false;
         };
@@ -237,8 +237,8 @@ impl Lane {
             cx.counters.barriers += 1;
             self.asking.push_back(Round::new(*rounds, take(&mut self.waiting), cx));
         }
-        let counts_itself = cx.history.voters().voters.contains(&cx.me()) || is_planted(Bug::LearnerCountsItself);
-        if let Some(slot) = cx.history.last_vote().filter(|_| counts_itself) {
+        let counts_itself = cx.log.voters().voters.contains(&cx.me()) || is_planted(Bug::LearnerCountsItself);
+        if let Some(slot) = cx.log.last_vote().filter(|_| counts_itself) {
             let (me, time) = (cx.me(), cx.now.wall);
             self.asking.iter_mut().filter(|round| !round.answered.contains(&me)).for_each(|round| round.count(me, (slot, time)));
         }
@@ -249,7 +249,7 @@ impl Lane {
         }
         let now = cx.now.instant;
         if let Some(newest) = self.asking.back_mut().filter(|newest| newest.ask_at <= now) {
-            self.overlap_at = now + (newest.ask(cx, history, needed, round_trips) / MAX_ASKING).clamp(MIN_GAP, REPEAT);
+            self.overlap_at = now + (newest.ask(cx, log, needed, round_trips) / MAX_ASKING).clamp(MIN_GAP, REPEAT);
         }
         false
     }
@@ -258,7 +258,7 @@ impl Lane {
 impl Round {
     fn new(number: u64, readers: VecDeque<Reader>, cx: &Context<'_, impl Store>) -> Self {
         // This node's own slots include those of all earlier epochs.
-        let (epoch, slot, early_versions) = (cx.history.voters().number, (cx.history.decided(), None), cx.counters.early_versions);
+        let (epoch, slot, early_versions) = (cx.log.voters().number, (cx.log.decided(), None), cx.counters.early_versions);
         Self {
             number,
             readers,
@@ -287,9 +287,9 @@ impl Round {
 
     /// Asks the nearest voters the first time, and then all that have not answered. Returns how long the slowest of
     /// them usually takes.
-    fn ask(&mut self, cx: &mut Context<'_, impl Store>, history: uuid::Uuid, needed: usize, round_trips: &RoundTrips) -> Duration {
-        let mut voters = cx.history.voters().others(cx.me());
-        voters.retain(|voter| !self.answered.contains(voter) && cx.members.speaks_for_history(*voter));
+    fn ask(&mut self, cx: &mut Context<'_, impl Store>, log: uuid::Uuid, needed: usize, round_trips: &RoundTrips) -> Duration {
+        let mut voters = cx.log.voters().others(cx.me());
+        voters.retain(|voter| !self.answered.contains(voter) && cx.members.speaks_for_log(*voter));
         if self.tries == 0 {
             voters
                 .sort_by_key(|id| (!cx.members.is_probed(*id), round_trips.has_failed(*id), !cx.members.trusts(*id), round_trips.of(*id)));
@@ -298,7 +298,7 @@ impl Round {
         let usual = voters.iter().map(|voter| round_trips.of(*voter)).max().unwrap_or_default();
         let timeout = if self.tries == 0 { REPEAT.min(usual * 2 + LATE) } else { REPEAT };
         for voter in voters {
-            cx.call(voter, Request::Barrier(LastVoteRequest { history }), WritePurpose::Barrier(self.number, cx.now.instant));
+            cx.call(voter, Request::Barrier(LastVoteRequest { log }), WritePurpose::Barrier(self.number, cx.now.instant));
         }
         (self.tries, self.ask_at) = (self.tries + 1, cx.now.instant + timeout);
         usual

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use self::versioning::{Stop, Versions};
 use super::queue::{Queue, Queued};
 use super::{Context, may_write};
-use crate::history::ordered::{BATCH_BUDGET, MAX_BATCH};
-use crate::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
+use crate::log::ordered::{BATCH_BUDGET, MAX_BATCH};
+use crate::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use crate::model::bucket::BucketSettings;
 use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
@@ -43,8 +43,8 @@ const MAX_OUTCOMES: usize = 4;
 
 /// The state of the blobs as of the next outcome.
 struct Judge {
-    /// The writer of this history's versions.
-    history: NodeId,
+    /// The writer of this log's versions.
+    log: NodeId,
     /// The newest versions that are not in the records yet.
     unmerged: BTreeMap<BlobId, Version>,
     /// The settings that were read last from the records. The requests of a slot usually go to one bucket.
@@ -62,20 +62,19 @@ pub(super) fn next_slot(
     is_majority_full: bool,
 ) -> Result<Option<Outcomes>, StoreError> {
     unmerged.iter().for_each(|outcomes| queue.on_decided(outcomes));
-    let unapplied = cx.history.decided() - cx.history.applied();
-    let is_held_back = cx.history.is_only_voter() && unapplied >= MAX_UNAPPLIED;
-    let Some(history) = cx.history_writer_id().filter(|_| !is_held_back) else { return Ok(None) };
+    let unapplied = cx.log.decided() - cx.log.applied();
+    let is_held_back = cx.log.is_only_voter() && unapplied >= MAX_UNAPPLIED;
+    let Some(log) = cx.log_writer_id().filter(|_| !is_held_back) else { return Ok(None) };
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
-    let mut judge = Judge { history, unmerged, settings: None, is_majority_full, archived: vec![] };
-    let mut slot = Outcomes { period: cx.history.tail().next_period(cx.now.instant), list: vec![] };
+    let mut judge = Judge { log, unmerged, settings: None, is_majority_full, archived: vec![] };
+    let mut slot = Outcomes { period: cx.log.tail().next_period(cx.now.instant), list: vec![] };
     let (mut bytes, mut void) = (0, Vec::new());
     for queued in queue.iter() {
         let request = &queued.request;
         // Only the store's index tells whether a bucket is empty, so it must have all earlier outcomes.
         let must_wait = request.condition.empty_bucket().is_some() && (unapplied > 0 || !slot.list.is_empty());
-        if must_wait && !cx.members.trusts(queued.account) && !cx.history.decided().is_multiple_of(GUESTS_TURN)
-            || judge.must_wait(cx, request)
+        if must_wait && !cx.members.trusts(queued.account) && !cx.log.decided().is_multiple_of(GUESTS_TURN) || judge.must_wait(cx, request)
         {
             continue;
         }
@@ -93,7 +92,7 @@ pub(super) fn next_slot(
         }
     }
     // A requester learns from the new period that its request has expired.
-    let is_needed = queue.wants_slot(cx.history.decided()) || !void.is_empty() && slot.period > cx.history.tail().period();
+    let is_needed = queue.wants_slot(cx.log.decided()) || !void.is_empty() && slot.period > cx.log.tail().period();
     void.into_iter().for_each(|id| queue.remove(id));
     Ok((is_needed || !slot.list.is_empty()).then_some(slot))
 }
@@ -112,18 +111,18 @@ impl Judge {
         let request = &queued.request;
         let is_timely = (period.saturating_sub(1)..=period).contains(&request.period) || is_planted(Bug::NoExpiry);
         let is_provable = may_write(cx.members.me(), request.id.blob) || request.seal.is_some() || request.edit.is_some();
-        if !is_timely || !is_provable || queued.is_bare && !cx.history.is_only_voter() {
+        if !is_timely || !is_provable || queued.is_bare && !cx.log.is_only_voter() {
             return Ok(None);
         }
-        if let Some(decided) = cx.history.tail().answer_to(request.id, request.period) {
+        if let Some(decided) = cx.log.tail().answer_to(request.id, request.period) {
             return Ok(Some(decided.verdict.clone()));
         }
         let before = self.latest(request, request.id.blob, cx.records.record(cx.records.key(request.id.blob))?);
-        if before.versions().iter().any(|version| version.writer.succeeds(self.history)) && !is_planted(Bug::TimelineUnfenced) {
+        if before.versions().iter().any(|version| version.writer.succeeds(self.log)) && !is_planted(Bug::TimelineUnfenced) {
             // The network was recovered, and this node is about to hear of it.
             return Ok(None);
         }
-        if request.seal.is_some_and(|seal| before.versions().iter().any(|held| seal.is_older_than(self.history, held))) {
+        if request.seal.is_some_and(|seal| before.versions().iter().any(|held| seal.is_older_than(self.log, held))) {
             // Other nodes would take the version for a replay.
             return Ok(None);
         }
@@ -226,7 +225,7 @@ impl Judge {
     }
 
     fn new_version(&self, cx: &mut Context<'_, impl Store>, content: Content, before: &Record) -> Result<Version, Rejection> {
-        let version = new_version(cx.clock, cx.now, content, before, self.history)?;
+        let version = new_version(cx.clock, cx.now, content, before, self.log)?;
         // Other nodes would refuse every call that carries this slot.
         let horizon = Horizon::at(cx.now.wall);
         if !horizon.reaches(version.stamp) || cx.members.me().owner() != OwnerId::FOUNDER && !horizon.reaches_easily(version.stamp) {

@@ -4,7 +4,7 @@
 //! 1. A pin ends by the log, never by a timer, because a batch that one voter accepted can be decided hours later. It
 //!    ends when this node applies an outcome of its request, or reaches the period in which the request has expired.
 //! 2. While this node is incomplete, it may have missed that outcome. So its pins expire only after it has caught up.
-//!    That also holds for the pins of a history that it has left.
+//!    That also holds for the pins of a log that it has left.
 //! 3. A node with an old pin asks for empty slots, which move the period on.
 //! 4. A node takes no pin that is more than one period ahead, since it could not tell when that ends.
 
@@ -16,8 +16,8 @@ use uuid::Uuid;
 use super::queue::Queue;
 use super::{Context, Effect, may_write};
 use crate::calls::{PeerCall, PersistId, Target, TransferId};
-use crate::history::outcome::{Outcomes, Pin, PinChange, RequestId};
 use crate::io::{Fetch, FetchError, Outbox, Output};
+use crate::log::outcome::{Outcomes, Pin, PinChange, RequestId};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::time::Instant;
@@ -40,7 +40,7 @@ type Key = (RequestId, ContentHash);
 
 #[derive(Debug)]
 struct Held {
-    history: Uuid,
+    log: Uuid,
     period: u64,
     since: Instant,
     /// The node or guest that asked for it, and the size that it named.
@@ -81,8 +81,7 @@ pub(super) struct Pins {
 
 impl Pins {
     pub(super) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
-        let held =
-            |Pin { hash, request, history, period }| ((request, hash), Held { history, period, since: now, account: (me, 0), flush: 0 });
+        let held = |Pin { hash, request, log, period }| ((request, hash), Held { log, period, since: now, account: (me, 0), flush: 0 });
         Self { held: pins.into_iter().map(held).collect(), ..Self::default() }
     }
 
@@ -102,12 +101,12 @@ impl Pins {
     /// Adds or renews a pin. Returns the flush that makes it durable.
     fn add(&mut self, pin: Pin, account: (NodeId, u64), now: Instant) -> u64 {
         let key = (pin.request, pin.hash);
-        if let Some(held) = self.held.get_mut(&key).filter(|held| held.history == pin.history && held.period >= pin.period) {
+        if let Some(held) = self.held.get_mut(&key).filter(|held| held.log == pin.log && held.period >= pin.period) {
             held.account.1 = held.account.1.max(account.1);
             return held.flush;
         }
         let flush = self.flushes + 1;
-        self.held.insert(key, Held { history: pin.history, period: pin.period, since: now, account, flush });
+        self.held.insert(key, Held { log: pin.log, period: pin.period, since: now, account, flush });
         self.changes.push(PinChange::Add(pin));
         flush
     }
@@ -115,7 +114,7 @@ impl Pins {
     /// The same for an upload at this node. Its bytes are durable only with the next flush, so it cannot rely on a pin
     /// that another attempt of the request has left.
     pub(super) fn add_own(&mut self, pin: Pin, account: (NodeId, u64), now: Instant) -> u64 {
-        let earlier = self.held.remove(&(pin.request, pin.hash)).filter(|held| held.history == pin.history);
+        let earlier = self.held.remove(&(pin.request, pin.hash)).filter(|held| held.log == pin.log);
         self.add(Pin { period: earlier.map_or(0, |held| held.period).max(pin.period), ..pin }, account, now)
     }
 
@@ -144,10 +143,10 @@ impl Pins {
 
     /// Ends the pins of the requests that a slot decides. An outcome from before a pin's period belongs to an earlier
     /// attempt, which the coordinator may have forgotten.
-    pub(super) fn on_decided(&mut self, outcomes: &Outcomes, history: Uuid) {
+    pub(super) fn on_decided(&mut self, outcomes: &Outcomes, log: Uuid) {
         for outcome in &outcomes.list {
             let of_request = (outcome.request, ContentHash([0; 32]))..=(outcome.request, ContentHash([0xff; 32]));
-            let ended = self.held.extract_if(of_request, |_, held| held.history == history && held.period <= outcomes.period);
+            let ended = self.held.extract_if(of_request, |_, held| held.log == log && held.period <= outcomes.period);
             self.changes.extend(ended.map(|((request, hash), _)| PinChange::Remove(hash, request)));
         }
     }
@@ -163,7 +162,7 @@ impl Pins {
         let (account, share) = (cx.members.account(from), if cx.members.trusts(from) { 1 } else { 8 });
         let is_its = |of: NodeId| share == 1 || of == account;
         let calls = self.calls.iter().filter(|call| is_its(call.account)).count();
-        let target = cx.members.target(from).filter(|_| calls < MAX_UNDER_WAY / share && cx.history_id() == Some(asked.history));
+        let target = cx.members.target(from).filter(|_| calls < MAX_UNDER_WAY / share && cx.log_id() == Some(asked.log));
         let Some(target) = target else {
             cx.output(Output::Answer(call, Err(BUSY)));
             return Ok(());
@@ -176,7 +175,7 @@ impl Pins {
             let key = cx.records.key(request.blob);
             // A pin with another size counts again, because the transfer would have that size.
             let is_new = self.held.get(&(request, hash)).is_none_or(|held| held.account.1 < size);
-            let is_timely = period.abs_diff(cx.history.tail().period()) <= 1;
+            let is_timely = period.abs_diff(cx.log.tail().period()) <= 1;
             let is_allowed = share == 1 || cx.members.member(from).is_some_and(|member| may_write(member, request.blob));
             let total = bytes.saturating_add(if is_new { size } else { 0 });
             let state = if !is_timely || !is_allowed || is_new && count >= MAX_PINS / share {
@@ -185,7 +184,7 @@ impl Pins {
                 PinState::NoRoom
             } else {
                 (count, bytes) = (count + usize::from(is_new), total);
-                self.add(Pin { hash, request, history: asked.history, period }, (account, size), cx.now.instant);
+                self.add(Pin { hash, request, log: asked.log, period }, (account, size), cx.now.instant);
                 if !self.fetching.contains(&hash) && !cx.records.holds(hash)? && wants.iter().all(|wanted| wanted.hash != hash) {
                     wants.push(Missing { hash, size, key });
                 }
@@ -267,17 +266,17 @@ impl Pins {
 
     /// Ends the pins whose requests have expired, and asks for a slot if others are old.
     fn expire(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let Some(history) = cx.history_id().filter(|_| cx.history.is_complete()) else { return };
-        let (now, period, length) = (cx.now.instant, cx.history.tail().period(), cx.history.tail().retention().period);
+        let Some(log) = cx.log_id().filter(|_| cx.log.is_complete()) else { return };
+        let (now, period, length) = (cx.now.instant, cx.log.tail().period(), cx.log.tail().retention().period);
         let is_over = |(_, hash): &Key, held: &mut Held| {
-            let has_expired = held.history != history || held.period + 2 <= period;
+            let has_expired = held.log != log || held.period + 2 <= period;
             // The requester renews the pin of a long transfer with its next call.
             has_expired && !self.fetching.contains(hash) || is_planted(Bug::PinByTimer) && now.since(held.since) >= length
         };
         self.changes.extend(self.held.extract_if(.., is_over).map(|((request, hash), _)| PinChange::Remove(hash, request)));
         if self.ask_at <= now && self.held.values().any(|held| now.since(held.since) >= length) {
             self.ask_at = now + length / 2;
-            queue.want_slot(cx, cx.history.decided() + 1, true);
+            queue.want_slot(cx, cx.log.decided() + 1, true);
         }
     }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use rand::seq::IteratorRandom;
 
 use super::{Context, WritePurpose};
-use crate::history::ordered::{BATCH_BUDGET, ELECTION_TIMEOUT, MAX_BATCH};
-use crate::history::outcome::{Outcomes, RequestId};
+use crate::log::ordered::{BATCH_BUDGET, ELECTION_TIMEOUT, MAX_BATCH};
+use crate::log::outcome::{Outcomes, RequestId};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::store::Store;
@@ -111,15 +111,15 @@ impl Queue {
     /// Asks that a slot be decided, even if it is empty. `is_own` says whether this node waits for it itself.
     pub(super) fn want_slot(&mut self, cx: &Context<'_, impl Store>, slot: u64, is_own: bool) {
         // A node that still waits after the next slot asks again.
-        if slot > cx.history.decided() {
-            self.wanted = Some((cx.history.decided() + 1, cx.now.instant + TTL));
+        if slot > cx.log.decided() {
+            self.wanted = Some((cx.log.decided() + 1, cx.now.instant + TTL));
             self.is_slot_request_unsent |= is_own;
         }
     }
 
     /// Another node submits requests. The caller has checked that it may.
     pub(super) fn on_submission(&mut self, cx: &Context<'_, impl Store>, from: NodeId, submission: Submission) -> Submitted {
-        if cx.history_id() != Some(submission.history) || !cx.history.may_judge() {
+        if cx.log_id() != Some(submission.log) || !cx.log.may_judge() {
             return Submitted { taken: false, coordinator: None };
         }
         let (now, account) = (cx.now.instant, cx.members.account(from));
@@ -132,7 +132,7 @@ impl Queue {
         for request in submission.requests {
             let (is_direct, weight) = (request.requester == from, request.weight());
             // A requester sees every outcome of its request's period by itself.
-            let is_decided = cx.history.tail().outcome_of(request.id).is_some_and(|decided| decided.period >= request.period);
+            let is_decided = cx.log.tail().outcome_of(request.id).is_some_and(|decided| decided.period >= request.period);
             let known = self.numbers.get(&request.id).and_then(|number| Some((*number, self.waiting.get_mut(number)?)));
             if let Some((number, queued)) = known.filter(|(_, queued)| queued.request.period >= request.period && !queued.is_bare) {
                 queued.expires = queued.expires.max(now + TTL);
@@ -144,7 +144,7 @@ impl Queue {
             }
         }
         submission.slot.into_iter().for_each(|slot| self.want_slot(cx, slot, false));
-        Submitted { taken: true, coordinator: cx.history.coordinator() }
+        Submitted { taken: true, coordinator: cx.log.coordinator() }
     }
 
     pub(super) fn on_decided(&mut self, outcomes: &Outcomes) {
@@ -158,7 +158,7 @@ impl Queue {
             return;
         }
         self.check_at = now + CHECK_INTERVAL;
-        self.wanted.take_if(|(slot, until)| *until <= now || *slot <= cx.history.decided());
+        self.wanted.take_if(|(slot, until)| *until <= now || *slot <= cx.log.decided());
         let expired: Vec<RequestId> = self.iter().filter(|queued| queued.expires <= now).map(|queued| queued.request.id).collect();
         expired.into_iter().for_each(|id| self.remove(id));
         self.repeat(cx.me(), |sent| now.since(sent) >= ELECTION_TIMEOUT);
@@ -171,7 +171,7 @@ impl Queue {
 
     /// Sends what is due to the coordinator. If this node knows none, it picks a voter, which knows one or becomes one.
     pub(super) fn send(&mut self, cx: &mut Context<'_, impl Store>) {
-        let followed = cx.history.coordinator();
+        let followed = cx.log.coordinator();
         if std::mem::replace(&mut self.followed, followed) != followed {
             (self.target, self.paused_until, self.detour_until) = (followed, Instant(0), Instant(0));
             self.repeat(cx.me(), |_| true);
@@ -180,17 +180,17 @@ impl Queue {
         if followed.is_some() && self.detour_until <= cx.now.instant {
             self.target = followed;
         }
-        let Some(history) = cx.history_id().filter(|_| self.paused_until <= cx.now.instant) else { return };
-        if followed == Some(cx.me()) && cx.history.may_judge() {
+        let Some(log) = cx.log_id().filter(|_| self.paused_until <= cx.now.instant) else { return };
+        if followed == Some(cx.me()) && cx.log.may_judge() {
             return;
         }
-        self.is_slot_request_unsent &= self.wants_slot(cx.history.decided());
+        self.is_slot_request_unsent &= self.wants_slot(cx.log.decided());
         while self.calls < MAX_CALLS && (!self.unsent.is_empty() || self.is_slot_request_unsent) {
-            let is_usable = |voter: &NodeId| cx.members.is_live(*voter) && cx.members.speaks_for_history(*voter);
-            let any = || cx.history.voters().voters.iter().copied().filter(is_usable).choose(cx.rng);
+            let is_usable = |voter: &NodeId| cx.members.is_live(*voter) && cx.members.speaks_for_log(*voter);
+            let any = || cx.log.voters().voters.iter().copied().filter(is_usable).choose(cx.rng);
             let Some(target) = self.target.filter(is_usable).or_else(any) else { return };
             let slot = self.wanted.map(|(slot, _)| slot).filter(|_| std::mem::take(&mut self.is_slot_request_unsent));
-            let submission = Submission { history, requests: self.take_unsent(cx.now.instant), slot };
+            let submission = Submission { log, requests: self.take_unsent(cx.now.instant), slot };
             self.calls += usize::from(cx.call(target, Request::Submit(submission), WritePurpose::Submit));
         }
     }

@@ -23,8 +23,8 @@ use super::queue::Queue;
 use super::round_trips::RoundTrips;
 use super::{Context, Effect};
 use crate::calls::ClientCall;
-use crate::history::outcome::{Outcomes, Pin, RequestId, Verdict};
 use crate::io::{Outbox, Output, Reply, Unavailable, Write, WriteError, Written};
+use crate::log::outcome::{Outcomes, Pin, RequestId, Verdict};
 use crate::model::condition::{Change, Precondition, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
@@ -54,7 +54,7 @@ const MAX_BUFFERED: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// For a history, a majority, or its turn.
+    /// For a log, a majority, or its turn.
     Waiting,
     /// For its own pin.
     Saving,
@@ -169,7 +169,7 @@ impl Requester {
             condition.0.insert(0, Precondition::HasVersion(version));
         }
         let edit = if let Change::Edit(edit) = &write.change { Some(edit.clone()) } else { None };
-        let content = match (new_content(cx.records, key, &write.change, &before)?, cx.history.tail().outcome_of(id)) {
+        let content = match (new_content(cx.records, key, &write.change, &before)?, cx.log.tail().outcome_of(id)) {
             _ if edit.is_some() => Content::Tombstone,
             (Ok(content), _) => content,
             // An earlier attempt has restored the version, and so replaced it.
@@ -182,8 +182,8 @@ impl Requester {
         let extension = second_node::extension(&request.content);
         let (copies, until, attempts) = ((write.copies, write.timeout), cx.now.instant + TIMEOUT, BTreeMap::new());
         let client = Client { request, copies, stage: Stage::Waiting, until, extension, has_left: false, attempts };
-        if let Some(decided) = cx.history.tail().answer_to(id, cx.history.tail().period()) {
-            self.decided.push_back((cx.history.decided(), call, client, decided.verdict.clone()));
+        if let Some(decided) = cx.log.tail().answer_to(id, cx.log.tail().period()) {
+            self.decided.push_back((cx.log.decided(), call, client, decided.verdict.clone()));
             return Ok(Ok(()));
         }
         self.by_request.insert((id, call));
@@ -230,7 +230,7 @@ impl Requester {
     }
 
     pub(super) fn advance(&mut self, cx: &mut Context<'_, impl Store>, pins: &mut Pins, queue: &mut Queue) -> Result<(), StoreError> {
-        while let Some((_, call, client, verdict)) = self.decided.pop_front_if(|(slot, ..)| *slot <= cx.history.applied()) {
+        while let Some((_, call, client, verdict)) = self.decided.pop_front_if(|(slot, ..)| *slot <= cx.log.applied()) {
             answer(cx, call, client, &verdict);
         }
         if self.has_clients() && self.check_at <= cx.now.instant {
@@ -252,7 +252,7 @@ impl Requester {
 
     /// Ends the waits that are over, and begins the requests again that can no longer be judged.
     fn check_clients(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let (now, period, is_crowded) = (cx.now.instant, cx.history.tail().period(), self.is_crowded());
+        let (now, period, is_crowded) = (cx.now.instant, cx.log.tail().period(), self.is_crowded());
         self.has_news = true;
         for call in self.clients.keys().copied().collect::<Vec<_>>() {
             let Some(client) = self.clients.get_mut(&call) else { continue };
@@ -269,10 +269,10 @@ impl Requester {
                 }
                 Stage::Submitted(_) | Stage::Bare if client.request.period + 2 <= period => {
                     // The outcome may have been in a slot that this node has passed over.
-                    let may_have_missed = matches!(client.stage, Stage::Submitted(skips) if skips != cx.history.skips());
+                    let may_have_missed = matches!(client.stage, Stage::Submitted(skips) if skips != cx.log.skips());
                     if may_have_missed { self.fail(cx, queue, call, WriteError::Undecided) } else { self.begin_again(call) }
                 }
-                Stage::Bare if !cx.history.is_only_voter() => {
+                Stage::Bare if !cx.log.is_only_voter() => {
                     queue.remove(client.request.id);
                     self.begin_again(call);
                 }
@@ -283,20 +283,20 @@ impl Requester {
 
     /// Lets the waiting clients pin their bytes here, or submit their requests if they need no pin.
     fn begin(&mut self, cx: &mut Context<'_, impl Store>, pins: &mut Pins, queue: &mut Queue) -> Result<(), StoreError> {
-        if let Some(why) = cx.obstacle(cx.history.voters().voters.len() / 2 + 1) {
+        if let Some(why) = cx.obstacle(cx.log.voters().voters.len() / 2 + 1) {
             take(&mut self.waiting).into_iter().for_each(|call| self.fail(cx, queue, call, WriteError::Unavailable(why)));
         }
         self.waiting.retain(|call| self.clients.contains_key(call));
-        let Some(history) = cx.history_id().filter(|_| is_ready(cx)) else { return Ok(()) };
+        let Some(log) = cx.log_id().filter(|_| is_ready(cx)) else { return Ok(()) };
         let (mut flush, mut saving) = (0, Vec::new());
         for call in take(&mut self.waiting) {
             let has_place = self.large.contains_key(&call) || !self.is_crowded();
             let Some(client) = self.clients.get_mut(&call) else { continue };
-            (client.request.period, client.request.seen) = (cx.history.tail().period(), seen(cx, &client.request)?);
+            (client.request.period, client.request.seen) = (cx.log.tail().period(), seen(cx, &client.request)?);
             let bytes = client.bytes().map(|payload| (payload.hash, payload.size));
-            let is_bare = cx.history.is_only_voter() && bytes.is_none_or(|(_, size)| second_node::is_needless(cx, size));
+            let is_bare = cx.log.is_only_voter() && bytes.is_none_or(|(_, size)| second_node::is_needless(cx, size));
             if client.request.weight() + 256 > MAX_REQUEST_BYTES {
-                self.fail(cx, queue, call, Rejection::HistoryTooLong.into());
+                self.fail(cx, queue, call, Rejection::ClockTooLong.into());
             } else if let Some((hash, size)) = bytes.filter(|_| !is_bare) {
                 if client.is_large() && !has_place || pins.count() >= 2 * MAX_PINS {
                     self.waiting.push(call);
@@ -305,7 +305,7 @@ impl Requester {
                 // A second node takes no more than 16 calls from a guest.
                 let least = if cx.members.me().is_voting_guest() { MAX_BUFFERED } else { MIN_IN_FLIGHT };
                 self.large.extend(client.is_large().then(|| (call, size.clamp(least, MAX_BUFFERED))));
-                let pin = Pin { hash, request: client.request.id, history, period: client.request.period };
+                let pin = Pin { hash, request: client.request.id, log, period: client.request.period };
                 flush = flush.max(pins.add_own(pin, (cx.me(), size), cx.now.instant));
                 client.stage = Stage::Saving;
                 saving.push(call);
@@ -322,26 +322,26 @@ impl Requester {
         let Some(client) = self.clients.get_mut(&call) else { return };
         let WriteRequest { id, period, content, edit, .. } = &client.request;
         // The outcome of another attempt may have ended the pins.
-        if let Some(verdict) = cx.history.tail().answer_to(*id, *period).map(|decided| decided.verdict.clone()) {
+        if let Some(verdict) = cx.log.tail().answer_to(*id, *period).map(|decided| decided.verdict.clone()) {
             return self
                 .remove(call)
                 .into_iter()
-                .for_each(|client| self.decided.push_back((cx.history.decided(), call, client, verdict.clone())));
+                .for_each(|client| self.decided.push_back((cx.log.decided(), call, client, verdict.clone())));
         }
         let has_voting_guest =
             || cx.members.others().map(|(member, _)| member).chain([cx.members.me()]).any(|member| member.is_voting_guest());
         // The seal of an edit would let a guest delete the key.
-        let sealer = cx.credentials.filter(|_| edit.is_none() && has_voting_guest()).zip(cx.history_writer_id());
-        let seal = sealer.map(|(credentials, history)| credentials.seal(history, (*period, cx.now.wall), id.blob, content));
+        let sealer = cx.credentials.filter(|_| edit.is_none() && has_voting_guest()).zip(cx.log_writer_id());
+        let seal = sealer.map(|(credentials, log)| credentials.seal(log, (*period, cx.now.wall), id.blob, content));
         if !client.has_left {
             client.until = cx.now.instant + TIMEOUT;
         }
-        client.stage = if is_bare { Stage::Bare } else { Stage::Submitted(cx.history.skips()) };
+        client.stage = if is_bare { Stage::Bare } else { Stage::Submitted(cx.log.skips()) };
         client.has_left |= !is_bare;
         queue.add_own(cx, WriteRequest { seal, ..client.request.clone() }, is_bare, client.until);
     }
 
-    /// This node belongs to another history now, and will not see the outcomes of the old one.
+    /// This node belongs to another log now, and will not see the outcomes of the old one.
     pub(super) fn on_joined(&mut self, now: Instant) {
         self.decided.iter_mut().for_each(|(slot, ..)| *slot = 0);
         (self.waiting, self.saving, self.to_ask) = Default::default();
@@ -381,26 +381,26 @@ impl Requester {
 /// Whether a request may leave: this node knows the present period, and a majority of the voters seems alive.
 fn is_ready(cx: &Context<'_, impl Store>) -> bool {
     let is_alive = |voter: &NodeId| cx.members.member(*voter).is_some_and(|member| member.state == MemberState::Alive);
-    let voters = cx.history.voters();
-    let is_informed = !cx.history.is_silent() && (cx.history.is_synchronised() || cx.history.is_only_voter());
+    let voters = cx.log.voters();
+    let is_informed = !cx.log.is_silent() && (cx.log.is_synchronised() || cx.log.is_only_voter());
     is_informed && voters.is_majority(&voters.voters.iter().copied().filter(is_alive).collect())
 }
 
 /// Why a write that has not left could not be ordered in time.
 fn why_late(cx: &Context<'_, impl Store>) -> Unavailable {
-    match cx.history_id() {
-        None => Unavailable::NoHistory,
+    match cx.log_id() {
+        None => Unavailable::NoLog,
         Some(_) if is_ready(cx) => Unavailable::Busy,
         Some(_) => Unavailable::NoMajority,
     }
 }
 
-/// The durable versions of a request's blob and settings that this history did not write.
+/// The durable versions of a request's blob and settings that this log did not write.
 fn seen(cx: &Context<'_, impl Store>, request: &WriteRequest) -> Result<Vec<RecordEntry>, StoreError> {
-    let (mut seen, history) = (Vec::new(), cx.history_writer_id());
-    for id in std::iter::once(request.id.blob).chain(request.bucket).filter(|_| !cx.history.is_only_voter()) {
+    let (mut seen, log) = (Vec::new(), cx.log_writer_id());
+    for id in std::iter::once(request.id.blob).chain(request.bucket).filter(|_| !cx.log.is_only_voter()) {
         let record = cx.records.store().record(cx.records.key(id))?.unwrap_or_default();
-        let versions: Vec<_> = record.versions().iter().filter(|version| Some(version.writer) != history).cloned().collect();
+        let versions: Vec<_> = record.versions().iter().filter(|version| Some(version.writer) != log).cloned().collect();
         seen.extend((!versions.is_empty()).then(|| RecordEntry { id, versions: versions.into() }));
     }
     Ok(seen)
@@ -414,7 +414,7 @@ fn answer(cx: &mut Context<'_, impl Store>, call: ClientCall, client: Client, ve
         Verdict::Rejected(rejection) => return cx.output(Output::Reply(call, Reply::Write(Err((*rejection).into())))),
     };
     // An only voter answers before any other node has the version.
-    let is_alone = client.stage == Stage::Bare || cx.history.is_only_voter();
+    let is_alone = client.stage == Stage::Bare || cx.log.is_only_voter();
     let is_shared = !is_alone && (client.bytes().is_none() || !cx.placement.keeps_one_copy());
     let (blob, copies) = (client.request.id.blob, 1 + usize::from(is_shared));
     let payload = if let Content::Payload(payload) = client.request.content { Some(payload) } else { None };

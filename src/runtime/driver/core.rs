@@ -128,7 +128,7 @@ impl Core {
     pub(super) fn let_go(&mut self) {
         self.tasks.clear();
         self.persists.let_go();
-        self.outlets.history_persists.send_modify(|history_persists| history_persists.done = history_persists.asked);
+        self.outlets.log_persists.send_modify(|log_persists| log_persists.done = log_persists.asked);
     }
 
     /// The same, but also drops the calls that still wait.
@@ -150,10 +150,10 @@ impl Core {
     /// Tells the core which persists are durable and which have failed.
     pub(super) fn take_written(&mut self) {
         while self.goes_on()
-            && let Some((Writing { token, history, told, .. }, result)) = self.persists.written()
+            && let Some((Writing { token, log, told, .. }, result)) = self.persists.written()
         {
             self.changes.announce(told.into_iter().filter(|_| result.is_ok()));
-            self.outlets.history_persists.send_modify(|history_persists| history_persists.done += history);
+            self.outlets.log_persists.send_modify(|log_persists| log_persists.done += log);
             self.handle(Input::Persisted(token, result));
         }
     }
@@ -195,10 +195,10 @@ impl Core {
     fn perform_all(&mut self, mut outputs: Vec<Output>) {
         // Count these before any answer goes out: a client that then reads the history waits for what the answer relies
         // on.
-        let changes = |output: &Output| if let Output::Persist(persist) = output { persist.history.len() as u64 } else { 0 };
+        let changes = |output: &Output| if let Output::Persist(persist) = output { persist.log.len() as u64 } else { 0 };
         let asked: u64 = outputs.iter().map(changes).sum();
         if asked > 0 {
-            self.outlets.history_persists.send_modify(|history_persists| history_persists.asked += asked);
+            self.outlets.log_persists.send_modify(|log_persists| log_persists.asked += asked);
         }
         self.publish(&outputs);
         outputs.drain(..).for_each(|output| self.perform(output));
@@ -246,7 +246,7 @@ impl Core {
                 if let Event::Delivered(place) = &event {
                     self.outlets.delivered.send_replace(place.index);
                 }
-                if let Event::HistoryJoined(_) = &event {
+                if let Event::LogJoined(_) = &event {
                     self.outlets.joined.send_replace(());
                 }
                 self.changes.on_event(&event);

@@ -73,16 +73,16 @@ fn log(event: &Event) {
         Event::Reachability(now) => tracing::info!(reachability = now.name(), "this node no longer counts as unreachable"),
         Event::NoHolder(hash) => tracing::debug!(%hash, "cannot fetch a payload: no node with a copy responds; will retry"),
         Event::Delivered(place) => tracing::debug!(message = %place.id, index = place.index, "message delivered"),
-        Event::HistoryJoined(founding) => {
+        Event::LogJoined(founding) => {
             let what = if founding.descent.is_some() { "joined a history that a recovery founded" } else { "joined a message history" };
             tracing::info!(history = %founding.id, founder = %founding.founder, timeline = founding.timeline(), "{what}");
         }
-        Event::HistoriesApart(member, founding) => tracing::warn!(
+        Event::LogsApart(member, founding) => tracing::warn!(
             %member, history = %founding.id,
             "this node and another member have separate message histories; choose the history to keep, and run \
              `gossip-cdn message adopt` on the nodes that have the other history"
         ),
-        Event::HistoryForked(fork) => tracing::error!(
+        Event::LogForked(fork) => tracing::error!(
             member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
             "the message history has forked: a member's ordered messages differ from this node's; run `gossip-cdn doctor` for advice"
         ),

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::Target;
-use gossip_cdn_protocol::history::disk::Founding;
-use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
     AdoptError, Barrier, CallError, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said, Say, SayError, Status,
     Unavailable, Write, WriteError, Written,
 };
+use gossip_cdn_protocol::log::disk::Founding;
+use gossip_cdn_protocol::log::message::{self, MessageId};
 use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
@@ -22,13 +22,13 @@ use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reachability, Reply, StoreError, VersionId};
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Feed;
-use gossip_cdn_store::{Generation, History, Store};
+use gossip_cdn_store::{Generation, Log, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::changes::Changes;
 use super::core::Message;
 use super::exchanged::Exchanged;
-use super::outlets::{HistoryPersists, Outlets, Published};
+use super::outlets::{LogPersists, Outlets, Published};
 use crate::relays::Routes;
 
 /// Most commands and requests waiting for the driver.
@@ -46,7 +46,7 @@ pub struct Handle {
     messages: mpsc::Sender<Message>,
     delivered: watch::Receiver<u64>,
     joined: watch::Receiver<()>,
-    history_persists: watch::Receiver<HistoryPersists>,
+    log_persists: watch::Receiver<LogPersists>,
     changes: Feed<EventData>,
     exchanged: Exchanged,
     published: Arc<Published>,
@@ -72,12 +72,12 @@ pub fn channel(store: Store) -> (Handle, Inbox) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING);
     let (send_delivered, delivered) = watch::channel(0);
     let (send_joined, joined) = watch::channel(());
-    let (count_persists, history_persists) = watch::channel(HistoryPersists::default());
+    let (count_persists, log_persists) = watch::channel(LogPersists::default());
     let (feed, exchanged, published) = (Feed::default(), Exchanged::default(), Arc::default());
     let changes = Changes { feed: feed.clone(), exchanged: exchanged.clone(), me: store.identity().id };
     let outlets =
-        Outlets { delivered: send_delivered, joined: send_joined, history_persists: count_persists, published: Arc::clone(&published) };
-    let handle = Handle { store, messages: sender, delivered, joined, history_persists, changes: feed, exchanged, published };
+        Outlets { delivered: send_delivered, joined: send_joined, log_persists: count_persists, published: Arc::clone(&published) };
+    let handle = Handle { store, messages: sender, delivered, joined, log_persists, changes: feed, exchanged, published };
     (handle, Inbox { messages: receiver, changes, outlets })
 }
 
@@ -172,7 +172,7 @@ impl Handle {
         self.published.early_versions.load(Ordering::SeqCst)
     }
 
-    /// Founds the next timeline of the history, with the live trusted nodes as voters, after a majority of the voters
+    /// Founds the next timeline of the log, with the live trusted nodes as voters, after a majority of the voters
     /// was lost.
     pub async fn recover(&self) -> Result<Founding, RecoverError> {
         match self.command(Command::Recover).await {
@@ -276,7 +276,7 @@ impl Handle {
 
     /// At most `limit` messages that are known here but not delivered, after `after` in the order of their names.
     pub async fn undelivered(&self, after: Option<MessageId>, limit: usize) -> Result<Vec<message::Message>, Stopped> {
-        self.look(move |node, _| node.history().undelivered(after, limit)).await
+        self.look(move |node, _| node.log().undelivered(after, limit)).await
     }
 
     /// Forgets a member that is dead or has left.
@@ -305,10 +305,10 @@ impl Handle {
         .await
     }
 
-    /// Moves this node from its history to the one with that id, durably.
-    pub async fn adopt_history(&self, id: uuid::Uuid) -> Result<Founding, AdoptError> {
-        match self.command(Command::AdoptHistory(id)).await {
-            Ok(Reply::AdoptHistory(result)) => result,
+    /// Moves this node from its log to the one with that id, durably.
+    pub async fn adopt_log(&self, id: uuid::Uuid) -> Result<Founding, AdoptError> {
+        match self.command(Command::AdoptLog(id)).await {
+            Ok(Reply::AdoptLog(result)) => result,
             Ok(_) | Err(Stopped) => Err(AdoptError::Store(StoreError(Stopped.to_string()))),
         }
     }
@@ -318,18 +318,18 @@ impl Handle {
         self.delivered.clone()
     }
 
-    /// Changes whenever this node has joined a history, durably.
+    /// Changes whenever this node has joined a log, durably.
     pub fn joined(&self) -> watch::Receiver<()> {
         self.joined.clone()
     }
 
     /// The message history of this node, if it has one. Waits until everything that was acknowledged so far is on disk.
-    pub async fn history(&self) -> Result<Option<History>, StoreError> {
-        let mut history_persists = self.history_persists.clone();
-        let asked = history_persists.borrow().asked;
+    pub async fn message_history(&self) -> Result<Option<Log>, StoreError> {
+        let mut log_persists = self.log_persists.clone();
+        let asked = log_persists.borrow().asked;
         // A driver that has ended asks for nothing more.
-        drop(history_persists.wait_for(|history_persists| history_persists.done >= asked).await);
-        self.store.history()
+        drop(log_persists.wait_for(|log_persists| log_persists.done >= asked).await);
+        self.store.log()
     }
 
     /// The feed of changes.

@@ -12,7 +12,7 @@ use crate::relays::Routes;
 pub(super) struct Outlets {
     pub(super) delivered: watch::Sender<u64>,
     pub(super) joined: watch::Sender<()>,
-    pub(super) history_persists: watch::Sender<HistoryPersists>,
+    pub(super) log_persists: watch::Sender<LogPersists>,
     pub(super) published: Arc<Published>,
 }
 
@@ -34,12 +34,12 @@ pub(super) struct Published {
     pub(super) early_versions: AtomicU64,
 }
 
-/// How many changes of the message history the core asked the disk for, and how many of them are durable or have
+/// How many changes of the log the core asked the disk for, and how many of them are durable or have
 /// failed.
 ///
 /// Uploads do not count, so a reader of messages does not wait for them.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct HistoryPersists {
+pub(super) struct LogPersists {
     pub(super) asked: u64,
     pub(super) done: u64,
 }

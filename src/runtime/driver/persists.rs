@@ -36,8 +36,8 @@ pub(super) struct Persists {
 /// A persist that the writer has.
 pub(super) struct Writing {
     pub(super) token: PersistId,
-    /// How many changes of the message history it has.
-    pub(super) history: u64,
+    /// How many changes of the log it has.
+    pub(super) log: u64,
     /// What to announce if it is durable.
     pub(super) told: Vec<EventData>,
     durable: oneshot::Receiver<Result<(), StoreError>>,
@@ -114,8 +114,8 @@ impl Persists {
     pub(super) fn submit_in(&mut self, room: Room) {
         let Some((persist, told, _pins)) = self.asked.pop_front() else { return };
         let (reply, durable) = oneshot::channel();
-        let (history, since) = (persist.history.len() as u64, Instant::now());
-        self.writing.push_back(Writing { token: persist.id, history, told, durable, since, _pins });
+        let (log, since) = (persist.log.len() as u64, Instant::now());
+        self.writing.push_back(Writing { token: persist.id, log, told, durable, since, _pins });
         room.persist(persist, reply);
     }
 

@@ -74,7 +74,7 @@ impl Service {
 
     /// One description for each view, in the same order.
     async fn describe_members(&self, views: &[MemberView]) -> Result<Vec<MemberResponse>, Error> {
-        let voters = self.driver.status().await?.history.epoch.voters;
+        let voters = self.driver.status().await?.log.epoch.voters;
         let placement = self.driver.placement().await?;
         let overbooked = admission::overbooked(views.iter().map(|view| &view.member));
         let now = (self.wall)();

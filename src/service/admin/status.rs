@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::history::chain::Fork;
-use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
-use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
+use gossip_cdn_protocol::io::{Counters, LogStatus, Status};
+use gossip_cdn_protocol::log::chain::Fork;
+use gossip_cdn_protocol::log::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::{NodeId, StoreError, WallTime, wire};
 use gossip_cdn_runtime::gossip::Strangers;
 use gossip_cdn_schema::cache::CacheResponse;
@@ -72,10 +72,10 @@ impl Service {
             bootstraps: status.bootstraps,
             cache: surroundings.cache,
             uploads: self.blobs.uploads_running(),
-            synchronised: status.history.synchronised,
-            transaction: transaction(&status.history),
-            epoch: epoch(&status.history, status.id),
-            history: history(&status.history, &self.store)?,
+            synchronised: status.log.synchronised,
+            transaction: transaction(&status.log),
+            epoch: epoch(&status.log, status.id),
+            history: history(&status.log, &self.store)?,
             counters: named(&status.counters).into_iter().chain([("commits".to_owned(), self.store.commits())]).collect(),
             transfers: transfer_counters(&self.store.traffic()).into_iter().map(|(name, _, value)| (name.to_owned(), value)).collect(),
             damage: damage(&self.store),
@@ -118,7 +118,7 @@ fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
     ForkResponse { node: node.to_string(), slot, ballot, coordinator }
 }
 
-fn transaction(status: &HistoryStatus) -> TransactionResponse {
+fn transaction(status: &LogStatus) -> TransactionResponse {
     let Transaction { coordinator, participant, asker, sender, since: _, signals } = &status.transaction;
     TransactionResponse {
         state: format!("{:?}", status.transaction.state()),
@@ -131,7 +131,7 @@ fn transaction(status: &HistoryStatus) -> TransactionResponse {
     }
 }
 
-fn epoch(status: &HistoryStatus, me: NodeId) -> EpochResponse {
+fn epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
     EpochResponse {
         number: status.epoch.number,
         history: status.founding.map(|founding| founding.id.to_string()),
@@ -146,8 +146,8 @@ fn epoch(status: &HistoryStatus, me: NodeId) -> EpochResponse {
     }
 }
 
-fn history(status: &HistoryStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
-    let size = store.history()?.map(|history| history.size()).unwrap_or_default();
+fn history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
+    let size = store.log()?.map(|history| history.size()).unwrap_or_default();
     Ok(HistoryResponse {
         messages: size.messages,
         bytes: size.bytes,
@@ -164,7 +164,7 @@ fn history(status: &HistoryStatus, store: &Store) -> Result<HistoryResponse, Sto
         pins: status.pins,
         apart: status.apart.iter().map(|founding| founding.id.to_string()).collect(),
         forks: status.forks.iter().map(fork).collect(),
-        set_aside: store.histories_set_aside()?.iter().map(|(founding, _)| founding.id.to_string()).collect(),
+        set_aside: store.logs_set_aside()?.iter().map(|(founding, _)| founding.id.to_string()).collect(),
     })
 }
 

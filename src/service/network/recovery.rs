@@ -3,8 +3,8 @@
 //! A recovery may lose acknowledged writes, so it is refused while a majority answers, and needs a confirmation.
 
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::history::epoch::Epoch;
 use gossip_cdn_protocol::io::{Barrier, MemberView, RecoverError, Unavailable};
+use gossip_cdn_protocol::log::epoch::Epoch;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_schema::members::{AbsentVoter, RecoveryResponse};
 
@@ -18,7 +18,7 @@ impl Service {
             return Err(refusal(RecoverError::NotFounder));
         }
         let barrier = self.driver.barrier(Barrier::Quorum).await;
-        let before = self.driver.status().await?.history;
+        let before = self.driver.status().await?.log;
         let voters = before.epoch.voters.len();
         let absent = absent(&before.epoch, &self.driver.members().await?);
         check_lost(barrier, 2 * absent.len() < voters && !before.has_no_source)?;
@@ -46,7 +46,7 @@ fn check_lost(barrier: Result<u64, Unavailable>, will_catch_up: bool) -> Result<
         Ok(_) => Err(needless()),
         // A node that catches up passes no barrier, however many voters answer.
         Err(Unavailable::CatchingUp) if will_catch_up => Err(needless()),
-        Err(Unavailable::NoMajority | Unavailable::NoHistory | Unavailable::CatchingUp) => Ok(()),
+        Err(Unavailable::NoMajority | Unavailable::NoLog | Unavailable::CatchingUp) => Ok(()),
         Err(Unavailable::Superseded) => Err(Error::Conflict(
             "superseded",
             "Other nodes use another history, which takes precedence. Run `gossip-cdn message adopt` instead; `gossip-cdn doctor` shows \
@@ -81,7 +81,7 @@ mod tests {
     fn only_a_lost_majority_or_a_missing_history_allows_a_recovery() {
         let allows = |why, can_catch_up| check_lost(Err(why), can_catch_up).is_ok();
         assert!(check_lost(Ok(0), false).is_err());
-        assert!(allows(Unavailable::NoMajority, true) && allows(Unavailable::NoHistory, false));
+        assert!(allows(Unavailable::NoMajority, true) && allows(Unavailable::NoLog, false));
         assert!(allows(Unavailable::CatchingUp, false) && !allows(Unavailable::CatchingUp, true));
         for why in [Unavailable::Superseded, Unavailable::DiskFull, Unavailable::Busy, Unavailable::Stopping] {
             assert!(!allows(why, false), "{why:?}");

@@ -49,8 +49,8 @@ impl Unconfirmed {
 }
 
 fn is_confirmed(node: &Node<Store>, now: Now, founds: bool) -> bool {
-    let has_caught_up = node.status(now).is_ok_and(|status| match status.history.founding {
-        Some(_) => status.history.synchronised && !status.history.lacks_records,
+    let has_caught_up = node.status(now).is_ok_and(|status| match status.log.founding {
+        Some(_) => status.log.synchronised && !status.log.lacks_records,
         None => !(founds || node.has_other_members() && node.is_cut_off()),
     });
     has_caught_up && node.has_compared_state()

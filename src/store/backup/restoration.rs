@@ -128,9 +128,9 @@ impl Restoration {
         &self.store
     }
 
-    /// Gives the folder its new key, and opens it again. Unless `keeps_history`, the node no longer belongs to any
-    /// message history, and has never left one.
-    pub fn finish(self, keeps_history: bool) -> Result<Store, OpenError> {
+    /// Gives the folder its new key, and opens it again. Unless `keeps_log`, the node no longer belongs to any
+    /// log, and has never left one.
+    pub fn finish(self, keeps_log: bool) -> Result<Store, OpenError> {
         let Self { store, mut committer, _requests, fresh_key, predecessor } = self;
         let (dir, options) = (store.shared.folder.dir.clone(), store.shared.options.clone());
         in_database(&dir, || {
@@ -145,8 +145,8 @@ impl Restoration {
                 let row = tables::to_json(&[], &member)?;
                 transaction.open_table(tables::MEMBERS.definition)?.insert(member.id.0.as_bytes(), row.as_slice())?;
             }
-            if !keeps_history {
-                crate::history::remove_all(&transaction)?;
+            if !keeps_log {
+                crate::log::remove_all(&transaction)?;
             }
             Ok(transaction.commit()?)
         })?;

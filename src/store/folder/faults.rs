@@ -107,8 +107,8 @@ mod tests {
     use std::thread::JoinHandle;
     use std::time::Duration;
 
-    use gossip_cdn_protocol::history::disk::{Founding, HistoryChange};
-    use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
+    use gossip_cdn_protocol::log::disk::{Founding, LogChange};
+    use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
     use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
 
     use super::*;
@@ -159,11 +159,11 @@ mod tests {
         }
 
         async fn say(&mut self) -> Result<(), String> {
-            let mut change = Persist { history: vec![HistoryChange::Keep(message(self.messages + 1))], ..Persist::default() };
+            let mut change = Persist { log: vec![LogChange::Keep(message(self.messages + 1))], ..Persist::default() };
             if self.messages == 0 {
-                change.history.insert(
+                change.log.insert(
                     0,
-                    HistoryChange::Join(Founding {
+                    LogChange::Join(Founding {
                         id: uuid::Uuid::from_u128(1),
                         founder: node(1),
                         others: [None; 2],
@@ -201,7 +201,7 @@ mod tests {
                 assert!(crate::fixture::bytes(store, hash).as_ref() == Some(bytes));
             }
             for sequence in 1..=self.messages {
-                assert!(store.history().unwrap().unwrap().find(message(sequence).id).unwrap().is_some(), "{sequence}");
+                assert!(store.log().unwrap().unwrap().find(message(sequence).id).unwrap().is_some(), "{sequence}");
             }
         }
 

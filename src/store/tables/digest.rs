@@ -104,7 +104,7 @@ impl Digest {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
+    use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore as _};
     use gossip_cdn_protocol::model::object::Object;
     use gossip_cdn_protocol::model::owner::OwnerId;
     use gossip_cdn_protocol::{BlobId, Content, Payload, Persist};
@@ -118,8 +118,8 @@ mod tests {
     async fn filled() -> Fixture {
         let fixture = Fixture::new();
         let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: true };
-        let history = vec![HistoryChange::Join(founding), HistoryChange::Skip(7)];
-        fixture.store.persist(Persist { history, ..Persist::default() }).await.await.unwrap().unwrap();
+        let log = vec![LogChange::Join(founding), LogChange::Skip(7)];
+        fixture.store.persist(Persist { log, ..Persist::default() }).await.await.unwrap().unwrap();
         let new = |writer, content| write(&Record::default(), writer, 5, content);
         // The name has the same further word twice, as far as the index keeps it.
         let mut conflict = new(2, content(b"here", Some(&"a ".repeat(50))));

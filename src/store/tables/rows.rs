@@ -9,7 +9,7 @@
 //!
 //! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. The
 //!    record's payloads stay on disk, so they need not be fetched again. The node counts as incomplete until it has
-//!    caught up ([`crate::history::mark_incomplete`]).
+//!    caught up ([`crate::log::mark_incomplete`]).
 //! 2. The indexes are then rebuilt from the remaining rows. So they are if they differ from the records
 //!    ([`super::digest`]).
 //! 3. The check runs on several threads. Each record is checked by exactly one of them, so their combined summary
@@ -180,7 +180,7 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
+    use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore as _};
     use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, Store as _};
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt, SeedableRng};
@@ -281,8 +281,8 @@ mod tests {
     async fn the_removal_of_a_damaged_row_marks_the_records_as_incomplete_for_good() {
         let (fixture, _) = blobs().await;
         let founding = Founding { id: Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: true };
-        let history = vec![HistoryChange::Join(founding), HistoryChange::Skip(7)];
-        fixture.store.persist(Persist { history, ..Persist::default() }).await.await.unwrap().unwrap();
+        let log = vec![LogChange::Join(founding), LogChange::Skip(7)];
+        fixture.store.persist(Persist { log, ..Persist::default() }).await.await.unwrap().unwrap();
         assert_eq!(fixture.after_a_crash().store.remembered().unwrap().lacks, None);
         spoil(&fixture, 1, |key, _| (key, b"nothing that could be read".to_vec()));
         assert!(fixture.store.count(ItemHasher::new(CLUSTER).sketch()).is_err(), "no core starts without the record");

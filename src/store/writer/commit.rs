@@ -38,7 +38,7 @@ use redb::Error;
 
 use crate::bucket_usage::UsageChanges;
 use crate::folder::Folder;
-use crate::history::Changing;
+use crate::log::Changing;
 use crate::objects::schedule;
 use crate::payloads::damage::Evidence;
 use crate::payloads::pins::Pins;
@@ -55,8 +55,8 @@ pub(crate) struct Batch<'pins> {
     /// The counters as they are stored.
     known: Usage,
     buckets: UsageChanges,
-    /// The message history, if it changes.
-    history: Option<Changing>,
+    /// The log, if it changes.
+    log: Option<Changing>,
     /// Payloads that may have lost their last claim.
     candidates: BTreeSet<ContentHash>,
     /// Payloads that may have to go to the remote tier.
@@ -115,7 +115,7 @@ impl<'pins> Batch<'pins> {
             hasher,
             known,
             buckets: UsageChanges::default(),
-            history: None,
+            log: None,
             candidates: released,
             newly_kept: Vec::new(),
             outcome: Outcome { usage, ..Outcome::default() },
@@ -169,12 +169,12 @@ impl<'pins> Batch<'pins> {
         if let Some(contacts) = &persist.contacts {
             self.note(tables::CONTACTS, &tables::to_json(&[], contacts)?);
         }
-        for change in &persist.history {
-            let history = match &mut self.history {
-                Some(history) => history,
-                None => self.history.insert(Changing::current(&self.rows)?),
+        for change in &persist.log {
+            let log = match &mut self.log {
+                Some(log) => log,
+                None => self.log.insert(Changing::current(&self.rows)?),
             };
-            history.apply(&mut self.rows, change)?;
+            log.apply(&mut self.rows, change)?;
         }
         Ok(())
     }
@@ -465,8 +465,8 @@ impl<'pins> Batch<'pins> {
             }
         }
         self.queue_newly_kept()?;
-        if let Some(mut history) = self.history.take() {
-            history.close(&mut self.rows)?;
+        if let Some(mut log) = self.log.take() {
+            log.close(&mut self.rows)?;
         }
         self.buckets.apply(&mut self.rows)?;
         if self.outcome.usage != self.known {

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::payloads::pins::Pin;
 use crate::remote::RemoteChange;
-use crate::{Store, history};
+use crate::{Store, log};
 
 /// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
 const QUEUE: usize = 2048;
@@ -62,7 +62,7 @@ impl Request {
         let bytes = self.payloads().iter().filter_map(|row| row.inline.as_ref()).map(Bytes::len).sum::<usize>();
         let Self::Persist(persist, ..) = self else { return bytes };
         let records = persist.records.iter().map(|change| record_size(&change.record)).sum::<usize>();
-        records + persist.members.len() * MEMBER_BYTES + history::weight(&persist.history) + bytes
+        records + persist.members.len() * MEMBER_BYTES + log::weight(&persist.log) + bytes
     }
 
     /// The payloads that come with the request.

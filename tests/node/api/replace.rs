@@ -146,7 +146,7 @@ fn a_delete_is_204_names_the_tombstone_and_honours_its_condition() {
     assert_eq!(node.get(PATH).status, 200);
     let deleted = delete(&[("if-match", &etag(b"one"))]);
     assert_eq!((deleted.status, deleted.body.len()), (204, 0));
-    assert!(deleted.header("version").parse::<gossip_cdn_protocol::VersionId>().unwrap().writer.is_history());
+    assert!(deleted.header("version").parse::<gossip_cdn_protocol::VersionId>().unwrap().writer.is_log());
     let again = delete(&[]);
     again.problem(410);
     assert_eq!(again.header("version"), deleted.header("version"));

@@ -167,7 +167,7 @@ fn join(number: u8, round: u8) -> Value {
         messages: 0,
         program,
         exchanged,
-        history: None,
+        log: None,
         may_found: false,
     };
     envelope(id(number), json!(join))

@@ -5,7 +5,7 @@
 //! 1. The node that accepts a message from a client has it in round 0. If a caller got the message in round r, the
 //!    receiver gets it in round r + 1. A node that learns the message's id first, and must request the message, gets it
 //!    at least one round after the id.
-//! 2. Catching up on a page of history costs three rounds: one to detect the gap, one to ask how far the peer's log
+//! 2. Catching up on a page of the log costs three rounds: one to detect the gap, one to ask how far the peer's log
 //!    reaches, and one to fetch the page.
 //! 3. A node delivers a message in the round in which the last requirement arrives: the message itself, the
 //!    acknowledgement that completes a majority, or a notice that another node has delivered the message.
@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::causal::Tell;
-use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
-use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer, HistoryCall, Piece};
+use gossip_cdn_protocol::log::causal::Tell;
+use gossip_cdn_protocol::log::message::{Channel, Message, MessageId};
+use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, Piece};
 
 /// Rounds that it takes to get a page of missing messages.
 const PAGE_ROUNDS: u64 = 3;
@@ -114,17 +114,17 @@ impl Broadcasts {
     }
 
     /// A call arrived.
-    pub fn on_call(&mut self, from: NodeId, to: NodeId, call: &HistoryCall) {
+    pub fn on_call(&mut self, from: NodeId, to: NodeId, call: &LogCall) {
         if let Ask::Tell(news) = &call.ask {
             self.on_tell(from, to, &news.tell);
         }
     }
 
     /// An answer arrived.
-    pub fn on_answer(&mut self, from: NodeId, to: NodeId, answer: &HistoryAnswer) {
+    pub fn on_answer(&mut self, from: NodeId, to: NodeId, answer: &LogAnswer) {
         match answer {
-            HistoryAnswer::Told(tell) => self.on_tell(from, to, tell),
-            HistoryAnswer::Update(update) => {
+            LogAnswer::Told(tell) => self.on_tell(from, to, tell),
+            LogAnswer::Update(update) => {
                 for piece in &update.pieces {
                     if let Piece::Message(Message { id, .. }) = piece
                         && let Some(followed) = self.followed.get_mut(id)
@@ -133,14 +133,14 @@ impl Broadcasts {
                     }
                 }
             }
-            HistoryAnswer::Vote(_)
-            | HistoryAnswer::VoteAtReserve(_)
-            | HistoryAnswer::Taken(_)
-            | HistoryAnswer::Versions(_)
-            | HistoryAnswer::Holdings(_)
-            | HistoryAnswer::Busy
-            | HistoryAnswer::Link(_)
-            | HistoryAnswer::Elsewhere(_) => {}
+            LogAnswer::Vote(_)
+            | LogAnswer::VoteAtReserve(_)
+            | LogAnswer::Taken(_)
+            | LogAnswer::Versions(_)
+            | LogAnswer::Holdings(_)
+            | LogAnswer::Busy
+            | LogAnswer::Link(_)
+            | LogAnswer::Elsewhere(_) => {}
         }
     }
 

@@ -27,8 +27,8 @@ mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::history::disk::HistoryStore;
 use gossip_cdn_protocol::io::{RecordChange, Written};
+use gossip_cdn_protocol::log::disk::LogStore;
 use gossip_cdn_protocol::wire::{Ack, RecordEntry};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Record, Version, VersionId};
 
@@ -68,7 +68,7 @@ impl Made {
 pub(crate) struct Cause<'a> {
     pub(crate) write: Option<&'a Writing>,
     pub(crate) is_recovering: bool,
-    /// The history of the node's disk and the last slot that it has applied, if it is recovering and complete.
+    /// The log of the node's disk and the last slot that it has applied, if it is recovering and complete.
     pub(crate) applied: Option<(NodeId, u64)>,
 }
 
@@ -254,7 +254,7 @@ impl Checker {
         let Some(versions) = self.made.get_mut(&change.key.blob) else { return };
         for version in change.record.versions() {
             let twin = self.memory.has_twin(change.key.blob, version.id());
-            if let Some(made) = versions.get_mut(&version.id()).filter(|made| made.host == host || twin || version.writer.is_history()) {
+            if let Some(made) = versions.get_mut(&version.id()).filter(|made| made.host == host || twin || version.writer.is_log()) {
                 made.durable = true;
             }
             self.memory.on_durable(change.key.blob, version.id());
@@ -298,7 +298,7 @@ impl Checker {
             return;
         }
         // A repeated request is answered from the log, even by a node that has since removed a damaged record.
-        let is_damaged = || written.is_repeat && here.0.history().remembered().is_ok_and(|remembered| remembered.lacks.is_some());
+        let is_damaged = || written.is_repeat && here.0.log().remembered().is_ok_and(|remembered| remembered.lacks.is_some());
         let held = self.holds(blob, &here.1, id) || is_damaged();
         self.require(held, || format!("n{host} acknowledged {id} of {blob}, which is not durable there"));
         others.push((host, here.0, here.1));

@@ -10,8 +10,8 @@
 //! 5. **Validity and uniform agreement.** After all faults have healed, every node delivers every message that any node
 //!    accepted or delivered.
 //!
-//! If two histories were created, each must have these properties, and all nodes must end up in the same one. Every
-//! accepted message must be delivered there, unless the other history delivered it before its node switched.
+//! If two logs were created, each must have these properties, and all nodes must end up in the same one. Every
+//! accepted message must be delivered there, unless the other log delivered it before its node switched.
 //!
 //! Restoring a disk from a backup counts as one node failing and another starting from the backup. For such a host:
 //!
@@ -21,20 +21,20 @@
 //! 8. A message that the node had not yet sent to any peer may be sent under the node's next key.
 //! 9. Messages that are still unsent when a disk is copied or backed up may be delivered once per copy, because each
 //!    copy assumes that no other node has them. The same applies to undelivered messages that are sent again because
-//!    the node switches histories.
+//!    the node switches logs.
 //! 10. A voter that replaces its key no longer counts as a voter. If the majority is lost this way, no further
 //!     guarantees apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::history::disk::{Founding, Order, Place};
-use gossip_cdn_protocol::history::epoch::Epoch;
-use gossip_cdn_protocol::history::memory::MemoryHistory;
-use gossip_cdn_protocol::history::message::{Body, Channel, Message, MessageId};
 use gossip_cdn_protocol::io::{Said, Standing};
+use gossip_cdn_protocol::log::disk::{Founding, Order, Place};
+use gossip_cdn_protocol::log::epoch::Epoch;
+use gossip_cdn_protocol::log::memory::MemoryLog;
+use gossip_cdn_protocol::log::message::{Body, Channel, Message, MessageId};
 
-/// The messages of one history that a host has delivered.
+/// The messages of one log that a host has delivered.
 #[derive(Debug, Default)]
 struct Told {
     index: u64,
@@ -82,7 +82,7 @@ pub(crate) struct Chronicle {
     waited: BTreeMap<usize, (Founding, u64)>,
     /// The same for each body, when a client sent it.
     behind: BTreeMap<Vec<u8>, (Founding, u64)>,
-    /// The name of each body in each history, and the body of each name.
+    /// The name of each body in each log, and the body of each name.
     delivered: BTreeMap<(Founding, Vec<u8>), MessageId>,
     names: BTreeMap<(Founding, MessageId), Vec<u8>>,
     /// Bodies that may be delivered more than once, because a disk with them was copied or backed up.
@@ -92,9 +92,9 @@ pub(crate) struct Chronicle {
     next: u64,
 }
 
-/// Whether a majority of the voters of each history is among these nodes. A node that went over to another history
+/// Whether a majority of the voters of each log is among these nodes. A node that went over to another log
 /// votes no more in the first.
-pub(crate) fn has_majority(disks: &[(usize, NodeId, &MemoryHistory)]) -> bool {
+pub(crate) fn has_majority(disks: &[(usize, NodeId, &MemoryLog)]) -> bool {
     let mut last: BTreeMap<Founding, (Epoch, BTreeSet<NodeId>)> = BTreeMap::new();
     for (id, founding, epoch) in disks.iter().filter_map(|(_, id, disk)| Some((*id, disk.founding()?, disk.epoch()?))) {
         let (known, here) = last.entry(founding).or_insert_with(|| (epoch.clone(), BTreeSet::new()));
@@ -127,13 +127,13 @@ impl Chronicle {
     }
 
     /// A client was told that its message is durable.
-    pub(crate) fn on_said(&mut self, host: usize, said: Said, disk: &MemoryHistory) -> Result<(), String> {
-        use gossip_cdn_protocol::history::disk::HistoryStore as _;
-        // A delivered message may belong to a history that the node left at the same moment.
+    pub(crate) fn on_said(&mut self, host: usize, said: Said, disk: &MemoryLog) -> Result<(), String> {
+        use gossip_cdn_protocol::log::disk::LogStore as _;
+        // A delivered message may belong to a log that the node left at the same moment.
         let delivered = match said.standing {
             Standing::Delivered(place) => disk.at(place).map(|(_, message)| message.clone()),
             Standing::Ordered(order) => {
-                let founding = disk.founding().ok_or_else(|| format!("{} was decided in no history", said.id))?;
+                let founding = disk.founding().ok_or_else(|| format!("{} was decided in no log", said.id))?;
                 self.answered.insert((founding, said.id), order);
                 let last = self.waited.entry(host).or_insert((founding, 0));
                 let before = if last.0 == founding { last.1 } else { 0 };
@@ -154,8 +154,8 @@ impl Chronicle {
         }
     }
 
-    /// A disk was copied or backed up. `left` tells whether nodes of this world may leave their history.
-    pub(crate) fn on_copy(&mut self, disk: &MemoryHistory, left: bool) {
+    /// A disk was copied or backed up. `left` tells whether nodes of this world may leave their log.
+    pub(crate) fn on_copy(&mut self, disk: &MemoryLog, left: bool) {
         let body = |message: &Message| message.body.bytes().to_vec();
         self.doubled.extend(disk.withheld().map(body));
         if left || disk.founding().is_none() {
@@ -169,7 +169,7 @@ impl Chronicle {
     }
 
     /// The disk of a host was put back.
-    pub(crate) fn on_put_back(&mut self, host: usize, disk: &MemoryHistory) {
+    pub(crate) fn on_put_back(&mut self, host: usize, disk: &MemoryLog) {
         self.told.retain(|(of, _), _| *of != host);
         self.waited.remove(&host);
         let there: BTreeSet<&[u8]> = disk.said().map(|message| message.body.bytes()).collect();
@@ -183,7 +183,7 @@ impl Chronicle {
     }
 
     /// A host reports a durable delivery.
-    pub(crate) fn on_delivered(&mut self, host: usize, place: Place, disk: &MemoryHistory) -> Result<(), String> {
+    pub(crate) fn on_delivered(&mut self, host: usize, place: Place, disk: &MemoryLog) -> Result<(), String> {
         match disk.at(place) {
             Some((founding, message)) => self.check_delivery(host, founding, place, message),
             None => Err(format!("n{host} delivered {}, which is not on its disk", place.id)),
@@ -191,7 +191,7 @@ impl Chronicle {
     }
 
     /// A host starts with what is on its disk. That includes deliveries that it could not report before it ended.
-    pub(crate) fn on_start(&mut self, host: usize, disk: &MemoryHistory) -> Result<(), String> {
+    pub(crate) fn on_start(&mut self, host: usize, disk: &MemoryLog) -> Result<(), String> {
         let Some(founding) = disk.founding() else { return Ok(()) };
         let known = self.told.get(&(host, founding)).map_or(0, |told| told.index);
         let fresh: Vec<(Place, Message)> =
@@ -220,7 +220,7 @@ impl Chronicle {
         if let Some(latest) = told.latest.get(&id.sender).filter(|latest| is_single && number(&message.body) < **latest) {
             return fail(&format!("after message {latest}, which was said later"));
         }
-        let behind = self.behind.get(message.body.bytes()).filter(|(history, number)| *history == founding && *number > told.number);
+        let behind = self.behind.get(message.body.bytes()).filter(|(log, number)| *log == founding && *number > told.number);
         if let Some((_, number)) = behind.filter(|_| place.order.is_none()) {
             return fail(&format!("before the ordered message {number}, which its client knew to be delivered"));
         }
@@ -255,17 +255,17 @@ impl Chronicle {
     }
 
     /// Why the histories of these nodes are not equal and complete; `None` if they are.
-    pub(crate) fn gap(&self, disks: &[(usize, NodeId, &MemoryHistory)]) -> Option<String> {
+    pub(crate) fn gap(&self, disks: &[(usize, NodeId, &MemoryLog)]) -> Option<String> {
         let decides = has_majority(disks);
         let mut common: Option<(usize, Founding)> = None;
         for (host, _, disk) in disks {
-            let Some(founding) = disk.founding() else { return Some(format!("n{host} belongs to no history")) };
+            let Some(founding) = disk.founding() else { return Some(format!("n{host} belongs to no log")) };
             let (first, theirs) = *common.get_or_insert((*host, founding));
             if theirs != founding {
-                return Some(format!("n{first} and n{host} belong to different histories"));
+                return Some(format!("n{first} and n{host} belong to different logs"));
             }
             let told = self.told.get(&(*host, founding));
-            let mut here = self.delivered.iter().filter(|((history, _), _)| *history == founding).map(|(_, id)| id);
+            let mut here = self.delivered.iter().filter(|((log, _), _)| *log == founding).map(|(_, id)| id);
             if let Some(id) = here.find(|id| decides && !told.is_some_and(|told| told.has(**id))) {
                 return Some(format!("n{host} lacks {id}, which was delivered elsewhere"));
             }

@@ -19,10 +19,10 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 use gossip_cdn_protocol::calls::TransferId;
-use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::history::memory::MemoryHistory;
-use gossip_cdn_protocol::history::outcome::{Pin, PinChange, RequestId};
 use gossip_cdn_protocol::io::RecordChange;
+use gossip_cdn_protocol::log::disk::LogChange;
+use gossip_cdn_protocol::log::memory::MemoryLog;
+use gossip_cdn_protocol::log::outcome::{Pin, PinChange, RequestId};
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
 use gossip_cdn_protocol::model::layout::Layout;
@@ -108,7 +108,7 @@ pub(crate) struct Platter {
     members: BTreeMap<NodeId, Member>,
     contacts: Vec<String>,
     ledger: Ledger,
-    history: MemoryHistory,
+    log: MemoryLog,
     /// The pins of undecided writes.
     pinned: BTreeMap<(ContentHash, RequestId), Pin>,
     /// The kept copies that have gone or become cache, until the world looks at them.
@@ -168,7 +168,7 @@ impl Platter {
                 for member in &persist.members {
                     self.members.insert(member.id, member.clone());
                 }
-                persist.history.iter().cloned().for_each(|change| self.history.apply(change));
+                persist.log.iter().cloned().for_each(|change| self.log.apply(change));
                 pinned_before.into_iter().for_each(|hash| self.settle(hash));
                 self.incarnation = persist.incarnation.unwrap_or(0).max(self.incarnation);
                 if let Some(ledger) = &persist.ledger {
@@ -214,7 +214,7 @@ impl Platter {
 
     /// Whether a start from this state differs from a start from `other`.
     pub(crate) fn differs(&self, other: &Self) -> bool {
-        (self.incarnation, &self.records, &self.history) != (other.incarnation, &other.records, &other.history)
+        (self.incarnation, &self.records, &self.log) != (other.incarnation, &other.records, &other.log)
     }
 
     fn has_bytes_of(&self, version: &Version) -> bool {
@@ -361,9 +361,9 @@ impl Platter {
         self.records.get(&key).is_some_and(|(_, record)| record.covers(version))
     }
 
-    /// The message history.
-    pub(crate) fn history(&self) -> &MemoryHistory {
-        &self.history
+    /// The log.
+    pub(crate) fn log(&self) -> &MemoryLog {
+        &self.log
     }
 
     /// The files of payloads.
@@ -437,9 +437,9 @@ impl Disk {
         Self { platter: Rc::new(RefCell::new(platter)), queue: VecDeque::new(), syncing: None, plant }
     }
 
-    /// The message history on it.
-    pub(crate) fn history(&self) -> Ref<'_, MemoryHistory> {
-        Ref::map(self.platter.borrow(), |platter| &platter.history)
+    /// The log on it.
+    pub(crate) fn log(&self) -> Ref<'_, MemoryLog> {
+        Ref::map(self.platter.borrow(), |platter| &platter.log)
     }
 
     pub(crate) fn view(&self) -> View {
@@ -481,8 +481,8 @@ impl Disk {
         let retained = platter.retained.remove(&key).unwrap_or_default();
         hashes(&retained).into_iter().for_each(|hash| platter.settle(hash));
         if self.plant != Some(Plant::DamageIgnored) {
-            let decided = platter.history.decided();
-            platter.history.apply(HistoryChange::Lack(decided));
+            let decided = platter.log.decided();
+            platter.log.apply(LogChange::Lack(decided));
         }
     }
 

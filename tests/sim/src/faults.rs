@@ -64,7 +64,7 @@ pub enum FaultKind {
     Flood,
     /// A node came back after years, by the wall clocks.
     YearsAway,
-    /// Two nodes that could not reach each other founded a message history each.
+    /// Two nodes that could not reach each other founded a log each.
     TwoFounders,
     /// A node's disk was put back to an earlier state of its own.
     RestoredDisk,
@@ -86,7 +86,7 @@ pub enum FaultKind {
     LateCall,
     /// A voter was gone for more than a minute.
     SleepingVoter,
-    /// Nodes began apart, so that each may have founded a history and written before they met.
+    /// Nodes began apart, so that each may have founded a log and written before they met.
     LoneNodes,
     /// Most nodes lost their disks.
     LostMajority,
@@ -294,7 +294,7 @@ impl Plan {
         plan
     }
 
-    /// The same for a short seed about a lock, which relies on disks that remember and on one history. Some faults must
+    /// The same for a short seed about a lock, which relies on disks that remember and on one log. Some faults must
     /// be sure to act within seconds.
     pub(crate) fn draw_for_locks(rng: &mut ChaCha8Rng) -> Self {
         let mut plan = Self::draw_for_owners(rng);

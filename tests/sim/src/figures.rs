@@ -12,7 +12,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::history::message::Channel;
+use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::wire::Kind;
 
 use crate::client::ClientRequest;
@@ -308,7 +308,7 @@ fn kind_of(kind: Kind) -> Option<bool> {
         | Kind::Submit
         | Kind::Barrier
         | Kind::Freeze
-        | Kind::History => None,
+        | Kind::Log => None,
     }
 }
 

@@ -33,7 +33,7 @@ pub struct Survived {
     pub lies: u64,
     /// Number of them that were neither refused nor malformed.
     pub believed: u64,
-    /// Messages of the history that some node delivered.
+    /// Messages of the log that some node delivered.
     pub delivered: u64,
     /// The longest processor time of one input.
     pub slowest: Duration,

@@ -17,12 +17,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore};
-use gossip_cdn_protocol::history::epoch::Epoch;
-use gossip_cdn_protocol::history::memory::MemoryHistory;
-use gossip_cdn_protocol::history::message::{Channel, MessageId};
-use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
-use gossip_cdn_protocol::history::outcome::Outcomes;
+use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore};
+use gossip_cdn_protocol::log::epoch::Epoch;
+use gossip_cdn_protocol::log::memory::MemoryLog;
+use gossip_cdn_protocol::log::message::{Channel, MessageId};
+use gossip_cdn_protocol::log::ordered::{Ballot, Batch};
+use gossip_cdn_protocol::log::outcome::Outcomes;
 
 /// The state on a node's disk.
 #[derive(Debug, Default)]
@@ -40,9 +40,9 @@ impl Memory {
     }
 }
 
-/// Everything that was ever on the disks of one history's nodes.
+/// Everything that was ever on the disks of one log's nodes.
 #[derive(Debug, Default)]
-struct History {
+struct Log {
     epochs: BTreeMap<u64, Epoch>,
     /// The epoch that follows each slot that changed it.
     changes: BTreeMap<u64, u64>,
@@ -71,7 +71,7 @@ pub(crate) struct Chosen {
     pub(crate) outcomes: Outcomes,
 }
 
-impl History {
+impl Log {
     /// The epoch that a slot is decided in.
     fn epoch_of(&self, slot: u64) -> u64 {
         self.changes.range(..slot).next_back().map_or(1, |(_, epoch)| *epoch)
@@ -155,14 +155,14 @@ impl History {
 #[derive(Debug, Default)]
 pub(crate) struct Quorums {
     nodes: BTreeMap<NodeId, Memory>,
-    histories: BTreeMap<Founding, History>,
-    /// What nodes had when they left a history for another. Their last answers may still be on the way.
+    logs: BTreeMap<Founding, Log>,
+    /// What nodes had when they left a log for another. Their last answers may still be on the way.
     left: BTreeMap<(NodeId, Founding), Memory>,
 }
 
 impl Quorums {
     /// A node starts with what is on its disk.
-    pub(crate) fn on_start(&mut self, node: NodeId, disk: &MemoryHistory) {
+    pub(crate) fn on_start(&mut self, node: NodeId, disk: &MemoryLog) {
         let Ok(remembered) = disk.remembered() else { return };
         let causal = |id: &MessageId| id.channel == Channel::Causal;
         let memory = Memory {
@@ -176,16 +176,16 @@ impl Quorums {
     }
 
     /// Changes became durable on a node's disk, in this order.
-    pub(crate) fn on_durable(&mut self, node: NodeId, changes: &[HistoryChange]) -> Result<(), String> {
+    pub(crate) fn on_durable(&mut self, node: NodeId, changes: &[LogChange]) -> Result<(), String> {
         changes.iter().try_for_each(|change| self.on_change(node, change))
     }
 
     /// The slots of outcomes that were chosen since the last call.
     pub(crate) fn take_chosen(&mut self) -> Vec<Chosen> {
         let mut fresh = Vec::new();
-        for (founding, history) in &mut self.histories {
-            let told = std::mem::replace(&mut history.told, history.chosen.len());
-            for (slot, (batch, voters)) in (told as u64 + 1..).zip(&history.chosen[told..]) {
+        for (founding, log) in &mut self.logs {
+            let told = std::mem::replace(&mut log.told, log.chosen.len());
+            for (slot, (batch, voters)) in (told as u64 + 1..).zip(&log.chosen[told..]) {
                 fresh.extend(batch.outcomes().map(|outcomes| Chosen {
                     founding: *founding,
                     slot,
@@ -197,88 +197,88 @@ impl Quorums {
         fresh
     }
 
-    /// Whether any node has left that history for another one.
+    /// Whether any node has left that log for another one.
     pub(crate) fn was_left(&self, founding: Founding) -> bool {
         self.left.keys().any(|(_, left)| *left == founding)
     }
 
-    /// Every history that was ever founded, with its latest voters.
-    pub(crate) fn histories(&self) -> impl Iterator<Item = (Founding, &Epoch)> {
-        self.histories.iter().map(|(founding, history)| (*founding, &history.voters))
+    /// Every log that was ever founded, with its latest voters.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = (Founding, &Epoch)> {
+        self.logs.iter().map(|(founding, log)| (*founding, &log.voters))
     }
 
-    fn on_change(&mut self, node: NodeId, change: &HistoryChange) -> Result<(), String> {
-        if let HistoryChange::Join(founding) = change {
-            let history = self.histories.entry(*founding).or_insert_with(|| History { voters: founding.epoch(), ..History::default() });
-            history.epochs.insert(1, founding.epoch());
+    fn on_change(&mut self, node: NodeId, change: &LogChange) -> Result<(), String> {
+        if let LogChange::Join(founding) = change {
+            let log = self.logs.entry(*founding).or_insert_with(|| Log { voters: founding.epoch(), ..Log::default() });
+            log.epochs.insert(1, founding.epoch());
             let before = self.nodes.insert(node, Memory { founding: Some(*founding), epoch: 1, ..Memory::default() });
             self.left.extend(before.and_then(|memory| Some(((node, memory.founding?), memory))));
             return Ok(());
         }
         let memory = self.nodes.entry(node).or_default();
-        let Some(history) = memory.founding.and_then(|founding| self.histories.get_mut(&founding)) else { return Ok(()) };
+        let Some(log) = memory.founding.and_then(|founding| self.logs.get_mut(&founding)) else { return Ok(()) };
         match change {
-            HistoryChange::Keep(message) if message.id.channel == Channel::Causal => {
+            LogChange::Keep(message) if message.id.channel == Channel::Causal => {
                 memory.kept.insert(message.id);
-                history.holders.entry(message.id).or_default().entry(memory.epoch).or_default().insert(node);
+                log.holders.entry(message.id).or_default().entry(memory.epoch).or_default().insert(node);
                 Ok(())
             }
-            HistoryChange::Deliver(place, message) if place.order.is_none() => {
+            LogChange::Deliver(place, message) if place.order.is_none() => {
                 memory.kept.remove(&place.id);
                 memory.delivered.insert(message.id.sender, message.id.sequence);
-                history.on_delivered(place.id)
+                log.on_delivered(place.id)
             }
-            HistoryChange::Promise(ballot) => {
-                history.promised.entry(*ballot).or_default().insert(node);
+            LogChange::Promise(ballot) => {
+                log.promised.entry(*ballot).or_default().insert(node);
                 Ok(())
             }
-            HistoryChange::Accept(slot, accepted) => history.on_accepted(*slot, accepted.ballot, &accepted.batch, node),
-            HistoryChange::Decide(slot, batch, epoch) => {
+            LogChange::Accept(slot, accepted) => log.on_accepted(*slot, accepted.ballot, &accepted.batch, node),
+            LogChange::Decide(slot, batch, epoch) => {
                 memory.decided = *slot;
-                if *slot > history.chosen.len() as u64 && batch.outcomes().is_some() && history.voters.is_only(node) {
+                if *slot > log.chosen.len() as u64 && batch.outcomes().is_some() && log.voters.is_only(node) {
                     // An only voter accepts and decides outcomes in one step.
-                    history.choose(batch.clone());
-                    history.decided = *slot;
+                    log.choose(batch.clone());
+                    log.decided = *slot;
                 }
-                let is_chosen = history.chosen(*slot) == Some(batch);
+                let is_chosen = log.chosen(*slot) == Some(batch);
                 self.on_decide(node, *slot, batch, epoch)?;
                 if is_chosen { Ok(()) } else { Err(format!("another batch in slot {slot} than a majority has accepted")) }
             }
-            HistoryChange::Skip(last) => {
+            LogChange::Skip(last) => {
                 let mut skipped = std::mem::replace(&mut memory.decided, *last) + 1..=*last;
-                let wrong = skipped.find(|slot| history.chosen(*slot).and_then(Batch::outcomes).is_none());
+                let wrong = skipped.find(|slot| log.chosen(*slot).and_then(Batch::outcomes).is_none());
                 wrong.map_or(Ok(()), |slot| Err(format!("passed over slot {slot}, which holds no outcomes")))
             }
-            HistoryChange::Cut(_) | HistoryChange::Lack(_) | HistoryChange::CaughtUp(_) => Ok(()),
-            HistoryChange::Forget(id) => {
+            LogChange::Cut(_) | LogChange::Lack(_) | LogChange::CaughtUp(_) => Ok(()),
+            LogChange::Forget(id) => {
                 memory.kept.remove(id);
                 Ok(())
             }
-            HistoryChange::Join(_) | HistoryChange::Keep(_) | HistoryChange::Deliver(..) | HistoryChange::Reach(_) => Ok(()),
-            HistoryChange::Withhold(_) | HistoryChange::Release | HistoryChange::Own(_) => Ok(()),
+            LogChange::Join(_) | LogChange::Keep(_) | LogChange::Deliver(..) | LogChange::Reach(_) => Ok(()),
+            LogChange::Withhold(_) | LogChange::Release | LogChange::Own(_) => Ok(()),
         }
     }
 
     fn on_decide(&mut self, node: NodeId, slot: u64, batch: &Batch, behind: &Epoch) -> Result<(), String> {
         let Some(founding) = self.nodes.get(&node).and_then(|memory| memory.founding) else { return Ok(()) };
-        let Some(history) = self.histories.get_mut(&founding) else { return Ok(()) };
-        if slot > history.decided {
-            history.on_decided(slot, batch)?;
-            let left = history.epoch_of(slot);
+        let Some(log) = self.logs.get_mut(&founding) else { return Ok(()) };
+        if slot > log.decided {
+            log.on_decided(slot, batch)?;
+            let left = log.epoch_of(slot);
             if behind.number > left {
                 let has = |voter, id| self.left.get(&(voter, founding)).or(self.nodes.get(&voter)).is_some_and(|memory| memory.has(id));
-                let unsettled = history.epochs.get(&left).and_then(|epoch| history.unsettled(epoch, has));
+                let unsettled = log.epochs.get(&left).and_then(|epoch| log.unsettled(epoch, has));
                 if let Some(id) = unsettled {
                     return Err(format!("an epoch behind {left}, which is not sealed: no majority of it has {id}"));
                 }
-                history.changes.insert(slot, behind.number);
-                history.epochs.insert(behind.number, behind.clone());
+                log.changes.insert(slot, behind.number);
+                log.epochs.insert(behind.number, behind.clone());
             }
         }
         let Some(memory) = self.nodes.get_mut(&node).filter(|memory| memory.epoch < behind.number) else { return Ok(()) };
         memory.epoch = behind.number;
         for id in &memory.kept {
-            history.holders.entry(*id).or_default().entry(behind.number).or_default().insert(node);
+            log.holders.entry(*id).or_default().entry(behind.number).or_default().insert(node);
         }
         Ok(())
     }

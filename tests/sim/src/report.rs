@@ -23,7 +23,7 @@ pub struct Coverage {
     pub catch_ups: u64,
     /// Recoveries that founded a timeline.
     pub recoveries: u64,
-    /// Nodes that an operator had to move to another history.
+    /// Nodes that an operator had to move to another log.
     pub adoptions: u64,
 }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
-use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::history::message::{Channel, MessageId};
-use gossip_cdn_protocol::history::ordered::{Step, Vote};
-use gossip_cdn_protocol::history::outcome::PinChange;
-use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer};
+use gossip_cdn_protocol::log::disk::LogChange;
+use gossip_cdn_protocol::log::message::{Channel, MessageId};
+use gossip_cdn_protocol::log::ordered::{Step, Vote};
+use gossip_cdn_protocol::log::outcome::PinChange;
+use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::wire::{Answer, RecordEntry, Request};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Event, Member, NodeId, Persist, Record, Version, VersionId};
@@ -103,7 +103,7 @@ impl Transcript {
             }
             Request::Barrier(_) => "last vote?".into(),
             Request::Freeze(_) => "freeze".into(),
-            Request::History(call) => format!("history: {}", ask(&call.ask)),
+            Request::Log(call) => format!("log: {}", ask(&call.ask)),
         }
     }
 
@@ -134,7 +134,7 @@ impl Transcript {
             Answer::Submitted(answer) => if answer.taken { "submitted" } else { "not submitted" }.into(),
             Answer::Barrier(vote) => format!("last vote {:?}", vote.slot),
             Answer::Frozen(frozen) => format!("frozen at slot {}, with {} batches", frozen.decided, frozen.accepted.len()),
-            Answer::History(answer) => format!("history: {}", history_answer(answer)),
+            Answer::Log(answer) => format!("log: {}", log_answer(answer)),
         }
     }
 
@@ -147,9 +147,9 @@ impl Transcript {
             Event::Refuted(incarnation) => format!("it lives, as incarnation {incarnation}"),
             Event::NoHolder(name) => format!("no holder of {}", hash(*name)),
             Event::Delivered(place) => format!("{} is delivered as {}", self.message(place.id), place.index),
-            Event::HistoryJoined(founding) => format!("history of {}", self.node(founding.founder)),
-            Event::HistoryForked(fork) => format!("{} differs in slot {:?}", self.node(fork.node), fork.slot),
-            Event::HistoriesApart(id, founding) => format!("{} belongs to a history of {}", self.node(*id), self.node(founding.founder)),
+            Event::LogJoined(founding) => format!("log of {}", self.node(founding.founder)),
+            Event::LogForked(fork) => format!("{} differs in slot {:?}", self.node(fork.node), fork.slot),
+            Event::LogsApart(id, founding) => format!("{} belongs to a log of {}", self.node(*id), self.node(founding.founder)),
             Event::Silent(id) => format!("no heartbeat of {}", self.node(*id)),
             Event::NotTaken(address, why) => format!("{address} refuses it: {why}"),
             Event::ForeignCaller(address) => format!("{address} calls from another network"),
@@ -228,23 +228,21 @@ pub(crate) fn log_changes(persist: &Persist) -> Option<String> {
         PinChange::Add(pin) => format!("pin of {} in period {}", hash(pin.hash), pin.period),
         PinChange::Remove(pinned, _) => format!("end of the pin of {}", hash(*pinned)),
     });
-    let log = persist.history.iter().filter_map(|change| match change {
-        HistoryChange::Join(founding) => {
-            Some(format!("history {} of timeline {}", first(&founding.id.to_string(), 4), founding.timeline()))
-        }
-        HistoryChange::Accept(slot, accepted) => Some(format!("accept {} of slot {slot}", accepted.ballot.round)),
-        HistoryChange::Decide(slot, _, epoch) => Some(format!("slot {slot}, {} voters", epoch.voters.len())),
-        HistoryChange::Skip(slot) => Some(format!("skip to {slot}")),
-        HistoryChange::Cut(slot) => Some(format!("cut to {slot}")),
-        HistoryChange::Lack(slot) => Some(format!("lack to {slot}")),
-        HistoryChange::CaughtUp(slot) => Some(format!("caught up to {slot}")),
-        HistoryChange::Keep(_) | HistoryChange::Withhold(_) | HistoryChange::Release | HistoryChange::Forget(_) => None,
-        HistoryChange::Own(_) | HistoryChange::Promise(_) | HistoryChange::Deliver(..) | HistoryChange::Reach(_) => None,
+    let log = persist.log.iter().filter_map(|change| match change {
+        LogChange::Join(founding) => Some(format!("log {} of timeline {}", first(&founding.id.to_string(), 4), founding.timeline())),
+        LogChange::Accept(slot, accepted) => Some(format!("accept {} of slot {slot}", accepted.ballot.round)),
+        LogChange::Decide(slot, _, epoch) => Some(format!("slot {slot}, {} voters", epoch.voters.len())),
+        LogChange::Skip(slot) => Some(format!("skip to {slot}")),
+        LogChange::Cut(slot) => Some(format!("cut to {slot}")),
+        LogChange::Lack(slot) => Some(format!("lack to {slot}")),
+        LogChange::CaughtUp(slot) => Some(format!("caught up to {slot}")),
+        LogChange::Keep(_) | LogChange::Withhold(_) | LogChange::Release | LogChange::Forget(_) => None,
+        LogChange::Own(_) | LogChange::Promise(_) | LogChange::Deliver(..) | LogChange::Reach(_) => None,
     });
     Some(pins.chain(log).collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
 }
 
-/// A question about a history.
+/// A question about a log.
 fn ask(ask: &Ask) -> String {
     match ask {
         Ask::Tell(news) => format!("{} messages, {} slots", news.tell.messages.len(), news.slots.len()),
@@ -266,10 +264,10 @@ fn ask(ask: &Ask) -> String {
     }
 }
 
-fn history_answer(answer: &HistoryAnswer) -> String {
+fn log_answer(answer: &LogAnswer) -> String {
     match answer {
-        HistoryAnswer::Told(tell) => format!("told {} messages", tell.messages.len()),
-        HistoryAnswer::Vote(vote) | HistoryAnswer::VoteAtReserve(vote) => match vote {
+        LogAnswer::Told(tell) => format!("told {} messages", tell.messages.len()),
+        LogAnswer::Vote(vote) | LogAnswer::VoteAtReserve(vote) => match vote {
             Vote::Confirm { ballot, .. } => format!("confirm {}", ballot.round),
             Vote::Received { ballot, slot } => format!("received {} of slot {slot}", ballot.round),
             Vote::Refused { promised } => format!("refused for {}", promised.round),
@@ -277,12 +275,12 @@ fn history_answer(answer: &HistoryAnswer) -> String {
             Vote::Behind => "behind".into(),
             Vote::Taken => "taken".into(),
         },
-        HistoryAnswer::Taken(_) => "taken".into(),
-        HistoryAnswer::Versions(known) => format!("slot {}, {} senders", known.slot, known.senders.len()),
-        HistoryAnswer::Update(update) => format!("{} pieces", update.pieces.len()),
-        HistoryAnswer::Holdings(holdings) => format!("holds slot {} in epoch {}", holdings.slot, holdings.epoch),
-        HistoryAnswer::Busy => "busy".into(),
-        HistoryAnswer::Link(link) => link.map_or_else(|| "lacks that slot".into(), |link| format!("has slot {}", link.slot)),
-        HistoryAnswer::Elsewhere(_) => "belongs elsewhere".into(),
+        LogAnswer::Taken(_) => "taken".into(),
+        LogAnswer::Versions(known) => format!("slot {}, {} senders", known.slot, known.senders.len()),
+        LogAnswer::Update(update) => format!("{} pieces", update.pieces.len()),
+        LogAnswer::Holdings(holdings) => format!("holds slot {} in epoch {}", holdings.slot, holdings.epoch),
+        LogAnswer::Busy => "busy".into(),
+        LogAnswer::Link(link) => link.map_or_else(|| "lacks that slot".into(), |link| format!("has slot {}", link.slot)),
+        LogAnswer::Elsewhere(_) => "belongs elsewhere".into(),
     }
 }

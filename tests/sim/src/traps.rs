@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::history::tail::Retention;
+use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::planted::Bug;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_protocol::{BlobId, Command};
@@ -101,10 +101,10 @@ fn miss_a_write(world: &mut World, key: usize) {
 
 fn a_batch_is_decided_long_after_its_client_gave_up(world: &mut World) {
     three_voters(world, BRIEF);
-    (1..3).for_each(|host| world.hold(host, Kind::History));
+    (1..3).for_each(|host| world.hold(host, Kind::Log));
     put(world, 0, 0, 1);
     world.run_for(5 * SECOND);
-    (1..3).for_each(|host| world.release(host, Kind::History));
+    (1..3).for_each(|host| world.release(host, Kind::Log));
     world.run_for(20 * SECOND);
 }
 
@@ -140,7 +140,7 @@ fn a_copy_of_a_request_arrives_after_the_tail(world: &mut World) {
 
 fn a_read_comes_while_an_older_barrier_waits(world: &mut World) {
     three_voters(world, Retention::default());
-    [Kind::Barrier, Kind::History].into_iter().for_each(|kind| world.hold(2, kind));
+    [Kind::Barrier, Kind::Log].into_iter().for_each(|kind| world.hold(2, kind));
     world.list(2, &STRONG[0], Duration::ZERO);
     world.run_for(SECOND / 100);
     put(world, 0, 0, 1);
@@ -152,14 +152,14 @@ fn a_read_comes_while_an_older_barrier_waits(world: &mut World) {
 /// Host 2 knows only the first three voters. It asks host 1, which knows the two new ones but not their write.
 fn new_voters_write_without_half_of_the_old_ones(world: &mut World) {
     three_voters(world, Retention::default());
-    world.hold(2, Kind::History);
+    world.hold(2, Kind::Log);
     (0..2).for_each(|_| _ = newcomer(world));
     world.wait_for(|world| [0, 1, 3, 4].into_iter().all(|host| world.voters(host) == 5).then_some(()));
     world.split([1, 2]);
     put(world, 0, 0, 1);
     world.get(2, STRONG[0].keys[0], Some(STRONG[0].name));
     world.run_for(SECOND / 2);
-    world.release(2, Kind::History);
+    world.release(2, Kind::Log);
     world.run_for(10 * SECOND);
 }
 
@@ -173,7 +173,7 @@ fn a_voter_has_forgotten_its_vote(world: &mut World) {
     world.put_back(1, Again::Unawares);
     world.split([0]);
     world.mend(cut);
-    world.hold(1, Kind::History);
+    world.hold(1, Kind::Log);
     world.start(1);
     world.list_and_wait(2, &STRONG[0]);
 }
@@ -182,7 +182,7 @@ fn gossip_brings_the_later_of_two_writes(world: &mut World) {
     three_voters(world, Retention::default());
     world.list(2, &STRONG[0], SECOND);
     world.run_for(SECOND / 10);
-    world.hold(2, Kind::History);
+    world.hold(2, Kind::Log);
     world.deafen(2);
     (0..2).for_each(|key| put(world, 0, key, key as u64));
     world.ask(0, Command::MakeVisible(STRONG[0].keys[1]));
@@ -242,7 +242,7 @@ fn a_survivor_holds_a_batch_that_has_lost(world: &mut World) {
     let cut = world.split([0]);
     world.write(0, STRONG[0].delete(0));
     world.write_and_wait(1, STRONG[0].delete(1));
-    world.hold(0, Kind::History);
+    world.hold(0, Kind::Log);
     world.hold(1, Kind::Submit);
     world.mend(cut);
     world.lose_disk(2);

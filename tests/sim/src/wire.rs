@@ -37,7 +37,7 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Holds(body) => survives(request, body),
         Request::Probe(body) | Request::Callback(body) => survives(request, body),
         Request::Snapshot(body) => survives(request, body),
-        Request::History(body) => survives(request, body),
+        Request::Log(body) => survives(request, body),
         Request::Pin(body) => survives(request, body),
         Request::Submit(body) => survives(request, body),
         Request::Barrier(body) => survives(request, body),
@@ -62,7 +62,7 @@ pub(crate) fn answer_survives(answer: &Envelope<Answer>) -> bool {
         Answer::Holds(body) => survives(answer, body),
         Answer::Probe(body) => survives(answer, body),
         Answer::Snapshot(body) => survives(answer, body),
-        Answer::History(body) => survives(answer, body),
+        Answer::Log(body) => survives(answer, body),
         Answer::Pin(body) => survives(answer, body),
         Answer::Submitted(body) => survives(answer, body),
         Answer::Barrier(body) => survives(answer, body),
@@ -128,7 +128,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Submit(_)
         | Request::Barrier(_)
         | Request::Freeze(_)
-        | Request::History(_) => Said::default(),
+        | Request::Log(_) => Said::default(),
     }
 }
 
@@ -153,7 +153,7 @@ pub(crate) fn said_in_answer(answer: &mut Answer) -> Said<'_> {
         | Answer::Submitted(_)
         | Answer::Barrier(_)
         | Answer::Frozen(_)
-        | Answer::History(_) => Said::default(),
+        | Answer::Log(_) => Said::default(),
     }
 }
 

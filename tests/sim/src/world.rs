@@ -40,9 +40,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
-use gossip_cdn_protocol::history::tail::Retention;
 use gossip_cdn_protocol::io::{Counters, MemberView, Reply};
+use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
+use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::{Command, Input, Member, Node, NodeId, planted};
@@ -144,7 +144,7 @@ pub struct World {
     retention: Retention,
     /// Recoveries that were begun and have founded nothing. They may have left voters that do not vote.
     open_recoveries: usize,
-    /// Hosts may found a history when a request needs one.
+    /// Hosts may found a log when a request needs one.
     is_standalone: bool,
     placed: placing::Placed,
     /// Follows the causal messages of clients, if a test asks for it.

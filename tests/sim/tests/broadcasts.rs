@@ -1,9 +1,9 @@
 //! Tests how the simulator counts the rounds of a causal broadcast.
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::causal::Tell;
-use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
-use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer, HistoryCall, News, Piece, Update};
+use gossip_cdn_protocol::log::causal::Tell;
+use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
+use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, News, Piece, Update};
 use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_sim::broadcasts::Broadcasts;
 
@@ -24,7 +24,7 @@ fn message() -> Message {
 
 /// One node tells another something.
 fn tell(broadcasts: &mut Broadcasts, [from, to]: [u8; 2], tell: Tell) {
-    let call = HistoryCall { history: uuid::Uuid::nil(), ask: Ask::Tell(News { tell, ..News::default() }) };
+    let call = LogCall { log: uuid::Uuid::nil(), ask: Ask::Tell(News { tell, ..News::default() }) };
     broadcasts.on_call(node(from), node(to), &call);
 }
 
@@ -55,7 +55,7 @@ fn a_round_is_a_call_and_a_page_costs_three() {
     assert_eq!(rounds(&broadcasts), [vec![1, 3], vec![]], "node 2 heard the name in round 2 and had to ask");
     broadcasts.on_delivered(node(2), id, 10);
     let page = Update { pieces: vec![Piece::Message(message())], next: None };
-    broadcasts.on_answer(node(2), node(3), &HistoryAnswer::Update(page));
+    broadcasts.on_answer(node(2), node(3), &LogAnswer::Update(page));
     broadcasts.on_delivered(node(3), id, 20);
     assert_eq!(rounds(&broadcasts), [vec![1, 3, 6], vec![3, 6]]);
     assert_eq!(broadcasts.times().collect::<Vec<_>>(), [15]);

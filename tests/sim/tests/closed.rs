@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Reply, Standing, Written};
+use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::model::admission::{OwnerKey, Scope};
 use gossip_cdn_protocol::{Command, MemberState};
 use gossip_cdn_sim::world::Unsynced;

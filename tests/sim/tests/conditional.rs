@@ -81,12 +81,12 @@ fn the_second_copy_of_a_delete_does_not_end_the_next_lock() {
 #[test]
 fn a_later_plain_write_at_the_same_node_does_not_swallow_a_conditional_one() {
     let mut world = voters();
-    world.hold(1, Kind::History);
+    world.hold(1, Kind::Log);
     world.deafen(1);
     let call = world.write(1, take(1));
     world.run_for(SECOND / 10);
     let plain = write(&mut world, 1, ClientRequest::put_key("lock", 2, 10)).unwrap();
-    world.release(1, Kind::History);
+    world.release(1, Kind::Log);
     assert!(plain.version > result(reply(&mut world, call)).unwrap().unwrap().version);
     assert_held_by(&mut world, 1);
     assert!(world.record(0, key("lock")).version(plain.version).is_some(), "the loser is kept");
@@ -145,16 +145,16 @@ fn a_minority_changes_nothing_once_it_knows_and_keeps_what_it_has_sent_before() 
 #[test]
 fn a_client_that_cannot_wait_still_keeps_the_bytes_until_its_slot_is_decided() {
     let mut world = voters();
-    (0..3).for_each(|host| world.hold(host, Kind::History));
+    (0..3).for_each(|host| world.hold(host, Kind::Log));
     let call = world.write(1, take(1));
     world.ask(1, Command::Conclude);
     assert_eq!(result(reply(&mut world, call)), Some(Err(WriteError::Undecided)));
-    (0..3).for_each(|host| world.release(host, Kind::History));
+    (0..3).for_each(|host| world.release(host, Kind::Log));
     assert_held_by(&mut world, 1);
 }
 
 #[test]
-fn a_newcomer_takes_the_decisions_from_the_history() {
+fn a_newcomer_takes_the_decisions_from_the_log() {
     let mut world = voters();
     let first = write(&mut world, 0, take(1).named("a")).unwrap();
     write(&mut world, 0, ClientRequest::put_key("lock", 2, 10)).unwrap();

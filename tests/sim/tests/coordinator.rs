@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::message::{Channel, MessageId};
 use gossip_cdn_protocol::io::{Reply, Standing};
+use gossip_cdn_protocol::log::message::{Channel, MessageId};
 use gossip_cdn_sim::World;
 use gossip_cdn_sim::world::Unsynced;
 

@@ -1,12 +1,12 @@
-//! Tests the message history in a small network, while the history is being created and after disks are copied or
+//! Tests the message history in a small network, while the log is being created and after disks are copied or
 //! restored.
 
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::disk::Place;
-use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Command, Reply, Said, SayError, Standing};
+use gossip_cdn_protocol::log::disk::Place;
+use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_sim::world::{Again, Unsynced};
 use gossip_cdn_sim::{Latency, Model, World};
 
@@ -43,7 +43,7 @@ fn assert_all_alike(world: &World) {
 }
 
 #[test]
-fn what_is_said_while_a_node_founds_its_history_is_taken() {
+fn what_is_said_while_a_node_founds_its_log_is_taken() {
     let mut world = World::calm(1, false);
     let host = world.add();
     world.founds(host);
@@ -63,7 +63,7 @@ fn what_is_said_while_a_node_founds_its_history_is_taken() {
 }
 
 #[cfg_attr(feature = "long", test)]
-fn an_ordered_message_follows_the_causal_ones_before_it_though_there_was_no_history_yet() {
+fn an_ordered_message_follows_the_causal_ones_before_it_though_there_was_no_log_yet() {
     for seed in 0..50 {
         let mut world = World::calm(seed, false);
         (0..3).for_each(|_| _ = world.add());
@@ -149,7 +149,7 @@ fn a_copy_of_a_voters_disk_becomes_a_node_of_its_own_and_nothing_accepted_is_los
 }
 
 /// There are too many nodes for a voter to tell them all. The others get a message as a rumor, or find it when they
-/// compare histories.
+/// compare logs.
 #[cfg_attr(feature = "long", test)]
 fn among_forty_nodes_rumors_and_comparisons_bring_everything_everywhere() {
     const NODES: usize = 40;

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use gossip_cdn_protocol::MemberState;
-use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Reply, Standing};
+use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::MAX_VERSIONS;
 use gossip_cdn_protocol::wire::{Kind, Request, SnapshotRequest};

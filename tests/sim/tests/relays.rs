@@ -1,7 +1,7 @@
 //! Tests of nodes that accept no connections.
 
-use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Reply, Standing};
+use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::membership::reachability::CHECK_INTERVAL;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{MemberState, Reachability};
@@ -10,7 +10,7 @@ use gossip_cdn_sim::{ClientRequest, World};
 
 use crate::closed::seconds;
 
-/// A network with a history, whose `hidden` hosts accept no connections. `prepare` sees it before any host starts.
+/// A network with a log, whose `hidden` hosts accept no connections. `prepare` sees it before any host starts.
 fn network(count: usize, hidden: impl IntoIterator<Item = usize>, prepare: impl FnOnce(&mut World)) -> World {
     let mut world = World::calm(1, false);
     world.founds(0);

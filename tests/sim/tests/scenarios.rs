@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::message::{Body, Channel};
 use gossip_cdn_protocol::io::{Counters, ForgetError, Reply, Said, Say, Standing, WriteError, Written};
+use gossip_cdn_protocol::log::message::{Body, Channel};
 use gossip_cdn_protocol::{BlobId, Command, Content, MemberState, Record};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{ClientRequest, World};
@@ -226,7 +226,7 @@ fn a_leaving_node_rests_and_answers_who_waits() {
 fn a_node_that_is_about_to_stop_lets_nobody_wait_for_others_and_goes_on() {
     let mut world = network(2);
     let say = |wait| Command::Say(Say { channel: Channel::Ordered, media_type: "text/plain".into(), body: Body::Text("x".into()), wait });
-    // No node founded a history, so nothing is delivered.
+    // No node founded a log, so nothing is delivered.
     let saying = world.ask(0, say(Some(seconds(300))));
     let waiting = world.write(0, ClientRequest::put(Some(blob(1)), 1, 1000).copies(5, seconds(600)));
     world.run_for(seconds(5));

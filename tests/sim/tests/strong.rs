@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::history::message::Channel;
-use gossip_cdn_protocol::history::tail::Retention;
 use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError};
+use gossip_cdn_protocol::log::message::Channel;
+use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, Digest};
@@ -109,11 +109,11 @@ fn lists_end_under_steady_writes_at_a_node_that_gossip_reaches_first() {
     for number in 0..300_usize {
         world.write(0, STRONG[0].put(number % 3, number as u64));
         lists.extend(world.list(2, &STRONG[0], SECOND / 10).filter(|_| number < 200));
-        world.hold(2, Kind::History);
+        world.hold(2, Kind::Log);
         world.run_for(SECOND / 100);
         world.make_visible(0, STRONG[0].keys[number % 3]);
         world.run_for(SECOND / 100);
-        world.release(2, Kind::History);
+        world.release(2, Kind::Log);
         world.run_for(SECOND / 500);
     }
     assert!(lists.into_iter().all(|list| matches!(world.found(list), Some(Ok(_)))), "{:?}", world.failure());
@@ -214,7 +214,7 @@ fn the_checksums_of_ten_thousand_parts_reach_every_node_and_the_archive() {
     assert_eq!(world.failure(), None);
 }
 
-/// A node with a bucket and a message, and its restored copy, which is cut off and has written in a history of its own.
+/// A node with a bucket and a message, and its restored copy, which is cut off and has written in a log of its own.
 /// Returns the host of the copy, and the cut.
 fn node_and_restored_copy(seed: u64) -> (World, usize, u64) {
     let mut world = World::calm(seed, false);
@@ -231,18 +231,18 @@ fn node_and_restored_copy(seed: u64) -> (World, usize, u64) {
 }
 
 #[test]
-fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
+fn a_node_that_meets_its_restored_copy_can_adopt_the_log_of_the_copy() {
     let (mut world, copy, cut) = node_and_restored_copy(1);
     world.mend(cut);
     world.run_for(40 * SECOND);
-    let call = world.ask(0, Command::AdoptHistory(world.founding(copy).unwrap().id)).unwrap();
-    assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptHistory(Ok(_)))));
+    let call = world.ask(0, Command::AdoptLog(world.founding(copy).unwrap().id)).unwrap();
+    assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptLog(Ok(_)))));
     assert_lists(&mut world, 0, [Some(1), None, None]);
 }
 
-/// The copy's history holds no message, so it should yield. But the copy cannot return to the history that it has left.
+/// The copy's log holds no message, so it should yield. But the copy cannot return to the log that it has left.
 #[test]
-fn a_history_that_should_yield_and_cannot_stops_and_can_be_adopted() {
+fn a_log_that_should_yield_and_cannot_stops_and_can_be_adopted() {
     for seed in 1..=6 {
         let (mut world, copy, cut) = node_and_restored_copy(seed);
         recover(&mut world, copy);
@@ -250,8 +250,8 @@ fn a_history_that_should_yield_and_cannot_stops_and_can_be_adopted() {
         world.run_for(40 * SECOND);
         assert_eq!(world.write_and_wait(copy, STRONG[0].put(1, 2)), Some(Err(WriteError::Unavailable(Unavailable::Superseded))));
         put(&mut world, 0, 1, 3);
-        let call = world.ask(0, Command::AdoptHistory(world.founding(copy).unwrap().id)).unwrap();
-        assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptHistory(Ok(_)))));
+        let call = world.ask(0, Command::AdoptLog(world.founding(copy).unwrap().id)).unwrap();
+        assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptLog(Ok(_)))));
         world.run_for(10 * SECOND);
         assert_lists(&mut world, copy, [Some(1), Some(3), None]);
     }

@@ -1,8 +1,8 @@
 //! Tests how a node reacts when it detects that another node uses the same key.
 
 use crate::calls::{ClientCall, PeerCall};
-use crate::history::conflict::Conflict;
 use crate::io::{Command, Input, Output, Refusal, Reply, SayError, WriteError};
+use crate::log::conflict::Conflict;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId, PublicKey};
 use crate::model::member::{Member, MemberState};
@@ -132,8 +132,8 @@ fn a_disk_that_refuses_while_the_identity_ends_stops_the_node_instead() {
 }
 
 fn say() -> crate::io::Say {
-    let body = crate::history::message::Body::Text("a".into());
-    crate::io::Say { channel: crate::history::message::Channel::Causal, media_type: "text/plain".into(), body, wait: None }
+    let body = crate::log::message::Body::Text("a".into());
+    crate::io::Say { channel: crate::log::message::Channel::Causal, media_type: "text/plain".into(), body, wait: None }
 }
 
 fn put() -> crate::model::condition::Change {

@@ -68,7 +68,7 @@ pub(super) fn is_needless(cx: &Context<'_, impl Store>, size: u64) -> bool {
 impl Requester {
     /// Makes the calls that are due.
     pub(super) fn ask_second_nodes(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let Some(history) = cx.history_id() else { return self.to_ask.clear() };
+        let Some(log) = cx.log_id() else { return self.to_ask.clear() };
         // Each large payload is a batch of its own.
         let mut batches: BTreeMap<_, Vec<(ClientCall, WantedPin)>> = BTreeMap::new();
         for call in std::mem::take(&mut self.to_ask) {
@@ -76,7 +76,7 @@ impl Requester {
             let Some((hash, size)) = client.bytes().map(|payload| (payload.hash, payload.size)) else { continue };
             let (pin, alone) = (WantedPin { request: client.request.id, period: client.request.period, hash, size }, client.is_large());
             match self.choose(cx, &client.attempts, pin) {
-                Choice::Ask(_) if pin.period < cx.history.tail().period() => self.begin_again(call),
+                Choice::Ask(_) if pin.period < cx.log.tail().period() => self.begin_again(call),
                 Choice::Ask(peer) => {
                     self.clients
                         .get_mut(&call)
@@ -85,13 +85,13 @@ impl Requester {
                     batches.entry((peer, alone.then_some(call))).or_default().push((call, pin));
                 }
                 Choice::Wait => {}
-                Choice::Alone => self.submit(cx, queue, call, cx.history.is_only_voter()),
+                Choice::Alone => self.submit(cx, queue, call, cx.log.is_only_voter()),
                 Choice::NoRoom => self.fail(cx, queue, call, WriteError::NoRoom),
             }
         }
         for ((peer, _), batch) in batches {
             for page in batch.chunks(MAX_PINS_ASKED) {
-                let request = Request::Pin(PinRequest { history, pins: page.iter().map(|(_, pin)| *pin).collect() });
+                let request = Request::Pin(PinRequest { log, pins: page.iter().map(|(_, pin)| *pin).collect() });
                 cx.call(peer, request, WritePurpose::Pin(page.iter().map(|(call, pin)| (*call, pin.period)).collect(), cx.now.instant));
             }
         }
@@ -109,7 +109,7 @@ impl Requester {
             return Choice::Wait;
         }
         let mut nodes = cx.placement.second_nodes(cx.members, pin.hash, pin.size);
-        nodes.retain(|node| !(node.is_untrusted && cx.history.is_only_voter()));
+        nodes.retain(|node| !(node.is_untrusted && cx.log.is_only_voter()));
         let untried = nodes.iter().filter(|node| node.has_room && !attempts.contains_key(&node.id));
         let best = untried.min_by_key(|node| {
             let is_failing = self.round_trips.has_failed(node.id) || !cx.members.is_probed(node.id);
@@ -118,7 +118,7 @@ impl Requester {
         let is_full = |node: &crate::placement::SecondNode| !node.has_room || attempts.get(&node.id) == Some(&Attempt::NoRoom);
         match best {
             Some(node) => Choice::Ask(node.id),
-            None if cx.history.is_only_voter() => Choice::Alone,
+            None if cx.log.is_only_voter() => Choice::Alone,
             None if !nodes.is_empty() && nodes.iter().all(is_full) => Choice::NoRoom,
             None => Choice::Wait,
         }

@@ -5,7 +5,7 @@
 //! 2. A pin may come before its payload. The transfer then continues, whatever happens to records with the same bytes.
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::history::outcome::{Pin, PinChange};
+use gossip_cdn_protocol::log::outcome::{Pin, PinChange};
 use redb::Error;
 
 use super::Batch;
@@ -14,8 +14,8 @@ use crate::tables;
 impl Batch<'_> {
     pub(super) fn change_pin(&mut self, change: PinChange) -> Result<(), Error> {
         match change {
-            PinChange::Add(Pin { hash, request, history, period }) => {
-                self.rows.insert(tables::PINS, &tables::pin_bytes(hash, request), (history.as_bytes(), period));
+            PinChange::Add(Pin { hash, request, log, period }) => {
+                self.rows.insert(tables::PINS, &tables::pin_bytes(hash, request), (log.as_bytes(), period));
                 self.unmark_cache(hash).map(drop)
             }
             PinChange::Remove(hash, request) => {
@@ -38,7 +38,7 @@ impl Batch<'_> {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::history::outcome::RequestId;
+    use gossip_cdn_protocol::log::outcome::RequestId;
     use gossip_cdn_protocol::model::layout::retention::KeepingChange;
     use gossip_cdn_protocol::{Content, Persist, Record, Store as _};
     use uuid::Uuid;
@@ -51,7 +51,7 @@ mod tests {
 
     fn pin(bytes: &[u8], name: u128) -> Pin {
         let request = RequestId { blob: blob(1), name: Uuid::from_u128(name) };
-        Pin { hash: ContentHash::of(bytes), request, history: Uuid::from_u128(7), period: 3 }
+        Pin { hash: ContentHash::of(bytes), request, log: Uuid::from_u128(7), period: 3 }
     }
 
     fn adding(pin: Pin) -> Persist {

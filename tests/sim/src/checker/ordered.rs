@@ -3,7 +3,7 @@
 //! The checker learns a slot when a majority has it on disk, which is before any node knows ([`crate::quorum`]).
 //!
 //! 1. Every outcome belongs to a client's request, and its version has that client's content.
-//! 2. Its verdict is the one that the model gives, and its version covers the previous one of the same history.
+//! 2. Its verdict is the one that the model gives, and its version covers the previous one of the same log.
 //! 3. No version covers a version of a later timeline.
 //! 4. An attempt is judged at most once. A request is judged again only after two periods.
 //! 5. An answer is an outcome of the request. After a 503, the attempt never takes effect.
@@ -11,13 +11,13 @@
 //!    node has not applied.
 //! 7. **No key vanishes**: every payload that is stored under an object's GUID carries that object's key.
 //!
-//! The model does not know a blob's value while a plain write or another history may have won there. It then checks
+//! The model does not know a blob's value while a plain write or another log may have won there. It then checks
 //! only that a condition was true of the versions that the write has covered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::io::{WriteError, Written};
+use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::model::condition::{Condition, Precondition, Rejection, Tag};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Record, Version, VersionId};
 
@@ -45,11 +45,11 @@ struct Attempts {
     unavailable: usize,
     /// The verdicts, without those that repeat the one before.
     verdicts: Vec<Verdict>,
-    /// The history and the period of the last outcome.
+    /// The log and the period of the last outcome.
     last: Option<(NodeId, u64)>,
 }
 
-/// What one history has decided.
+/// What one log has decided.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     /// The versions of each blob, with their slots.
@@ -61,7 +61,7 @@ pub(super) struct Log {
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     requests: BTreeMap<RequestId, Attempts>,
-    /// The log of each history, by the writer of its versions.
+    /// Each log, by the writer of its versions.
     pub(super) logs: BTreeMap<NodeId, Log>,
     /// The versions that a disk was asked to accept, each with its slot.
     proposed: BTreeMap<BlobId, BTreeMap<Version, u64>>,
@@ -106,15 +106,15 @@ impl Checker {
         self.orders.requests.get(&id).map(|attempts| &attempts.request)
     }
 
-    /// The payload of a blob, `age` versions before the last one that the history has decided.
-    pub(crate) fn value(&self, history: NodeId, blob: BlobId, age: usize) -> Option<ContentHash> {
-        let (_, version) = self.orders.logs.get(&history)?.versions.get(&blob)?.iter().rev().nth(age)?;
+    /// The payload of a blob, `age` versions before the last one that the log has decided.
+    pub(crate) fn value(&self, log_id: NodeId, blob: BlobId, age: usize) -> Option<ContentHash> {
+        let (_, version) = self.orders.logs.get(&log_id)?.versions.get(&blob)?.iter().rev().nth(age)?;
         value_of(&version.content)
     }
 
-    /// A history is founded, over these records.
-    pub(crate) fn on_founded(&mut self, history: NodeId, base: impl FnOnce() -> BTreeMap<BlobId, Record>) {
-        self.orders.logs.entry(history).or_insert_with(|| Log { base: base(), ..Log::default() });
+    /// A log is founded, over these records.
+    pub(crate) fn on_founded(&mut self, log_id: NodeId, base: impl FnOnce() -> BTreeMap<BlobId, Record>) {
+        self.orders.logs.entry(log_id).or_insert_with(|| Log { base: base(), ..Log::default() });
     }
 
     /// A node asks its disk to accept outcomes.
@@ -132,10 +132,10 @@ impl Checker {
         outcomes.versions().for_each(|(outcome, version)| self.add_ordered(host, outcome.request.blob, version));
     }
 
-    /// A recovery has merged a version whose slot is not decided. Another version of its history may have its stamp.
+    /// A recovery has merged a version whose slot is not decided. Another version of its log may have its stamp.
     pub(super) fn on_salvaged(&mut self, host: usize, blob: BlobId, version: &Version, applied: Option<(NodeId, u64)>) {
         let slot = self.orders.proposed.get(&blob).and_then(|proposed| proposed.get(version));
-        if slot.is_some_and(|slot| applied.is_none_or(|(history, applied)| history != version.writer || applied < *slot)) {
+        if slot.is_some_and(|slot| applied.is_none_or(|(log_id, applied)| log_id != version.writer || applied < *slot)) {
             self.on_doubt(version.writer, 0);
             self.add_ordered(host, blob, version);
         }
@@ -166,7 +166,7 @@ impl Checker {
     pub(super) fn is_decided(&self, blob: BlobId, version: &Version) -> bool {
         let versions = self.orders.logs.get(&version.writer).and_then(|log| log.versions.get(&blob));
         versions.is_some_and(|versions| versions.iter().rev().any(|(_, decided)| decided == version))
-            || version.writer.is_history() && self.is_doubted(version.writer)
+            || version.writer.is_log() && self.is_doubted(version.writer)
     }
 
     /// Whether a later write has replaced that version.
@@ -174,46 +174,46 @@ impl Checker {
         self.versions_of(blob).any(|made| made.version.dominates(version))
     }
 
-    /// Whether a node of that history must show `own`, the history's version, because no other version can win.
-    pub(super) fn is_certain(&self, history: NodeId, blob: BlobId, own: Option<&Version>) -> bool {
+    /// Whether a node of that log must show `own`, the log's version, because no other version can win.
+    pub(super) fn is_certain(&self, log_id: NodeId, blob: BlobId, own: Option<&Version>) -> bool {
         let loses = |other: &Version, own: &Version| {
-            own.dominates(other) || other.writer.timeline() < history.timeline() && other.clock.entry(history) < own.stamp
+            own.dominates(other) || other.writer.timeline() < log_id.timeline() && other.clock.entry(log_id) < own.stamp
         };
-        let mut others = self.versions_of(blob).map(|made| &made.version).filter(|other| other.writer != history);
-        !self.is_doubted(history) && others.all(|other| own.is_some_and(|own| loses(other, own)))
+        let mut others = self.versions_of(blob).map(|made| &made.version).filter(|other| other.writer != log_id);
+        !self.is_doubted(log_id) && others.all(|other| own.is_some_and(|own| loses(other, own)))
     }
 
-    /// A majority has accepted the outcomes of the next slot of that history.
-    pub(crate) fn on_chosen(&mut self, history: NodeId, slot: u64, outcomes: &Outcomes) {
+    /// A majority has accepted the outcomes of the next slot of that log.
+    pub(crate) fn on_chosen(&mut self, log_id: NodeId, slot: u64, outcomes: &Outcomes) {
         if self.is_subverted {
             return;
         }
         for outcome in outcomes.list.iter().filter(|outcome| !is_wild(outcome.request.blob)) {
             let blob = outcome.request.blob;
-            if let Err(what) = self.check_outcome(history, outcomes.period, outcome) {
+            if let Err(what) = self.check_outcome(log_id, outcomes.period, outcome) {
                 let verdict =
                     outcome.verdict.version().map_or_else(|| format!("{:?}", outcome.verdict), |version| version.id().to_string());
                 return self.fail(format!("slot {slot} {what}: {verdict} of {blob}"));
             }
             if let Some((version, request)) = outcome.verdict.version().zip(self.request(outcome.request)) {
                 self.add_ordered(request.host, blob, version);
-                self.orders.logs.entry(history).or_default().versions.entry(blob).or_default().push((slot, version.clone()));
+                self.orders.logs.entry(log_id).or_default().versions.entry(blob).or_default().push((slot, version.clone()));
             }
         }
     }
 
-    fn check_outcome(&mut self, history: NodeId, period: u64, outcome: &Outcome) -> Result<(), &'static str> {
+    fn check_outcome(&mut self, log_id: NodeId, period: u64, outcome: &Outcome) -> Result<(), &'static str> {
         let (blob, verdict) = (outcome.request.blob, &outcome.verdict);
         let Some(attempts) = self.orders.requests.get_mut(&outcome.request) else {
             // The hostile guest may ask for anything, as long as it is refused.
             return if verdict.version().is_none() { Ok(()) } else { Err("has a version that no client asked for") };
         };
-        let before = attempts.last.replace((history, period));
+        let before = attempts.last.replace((log_id, period));
         if attempts.verdicts.iter().any(|earlier| earlier.repeated() == *verdict) {
             return Ok(());
         }
         attempts.verdicts.push(verdict.clone());
-        if attempts.verdicts.len() > attempts.made || before.is_some_and(|(of, earlier)| of == history && period < earlier + 2) {
+        if attempts.verdicts.len() > attempts.made || before.is_some_and(|(of, earlier)| of == log_id && period < earlier + 2) {
             return Err("judges a request a second time");
         }
         if !attempts.is_accounted_for() {
@@ -221,19 +221,19 @@ impl Checker {
         }
         let request = attempts.request.clone();
         if let Some(version) = verdict.version() {
-            self.check_version(history, blob, &request, version)?;
+            self.check_version(log_id, blob, &request, version)?;
         }
-        self.check_verdict(history, blob, &request, verdict)
+        self.check_verdict(log_id, blob, &request, verdict)
     }
 
-    fn check_version(&self, history: NodeId, blob: BlobId, request: &Request, version: &Version) -> Result<(), &'static str> {
-        if version.writer != history || version.content != request.content {
+    fn check_version(&self, log_id: NodeId, blob: BlobId, request: &Request, version: &Version) -> Result<(), &'static str> {
+        if version.writer != log_id || version.content != request.content {
             return Err("has a version that does not say what its client said");
         }
-        if self.orders.logs.get(&history).and_then(|log| log.last(blob)).is_some_and(|last| !version.dominates(last)) {
+        if self.orders.logs.get(&log_id).and_then(|log| log.last(blob)).is_some_and(|last| !version.dominates(last)) {
             return Err("has a version that does not cover the one before");
         }
-        if version.clock.iter().any(|(other, _)| other.succeeds(history)) {
+        if version.clock.iter().any(|(other, _)| other.succeeds(log_id)) {
             return Err("overwrites a version of a later timeline");
         }
         // The coordinator may or may not have seen a version of its own that never became durable.
@@ -243,18 +243,18 @@ impl Checker {
             let live = winner.iter().rev().filter(|lower| !winner.iter().rev().any(|upper| upper.dominates(lower)));
             live.max_by_key(|live| (live.writer.timeline(), live.id())).and_then(|live| value_of(&live.content))
         };
-        let is_modelled = self.is_certain(history, blob, self.orders.logs.get(&history).and_then(|log| log.last(blob)));
+        let is_modelled = self.is_certain(log_id, blob, self.orders.logs.get(&log_id).and_then(|log| log.last(blob)));
         let held = is_modelled || self.has_doubts() || [true, false].into_iter().any(|all| holds(&request.condition, winner(all)));
         if held { Ok(()) } else { Err("has a version against its condition") }
     }
 
-    fn check_verdict(&self, history: NodeId, blob: BlobId, request: &Request, verdict: &Verdict) -> Result<(), &'static str> {
-        let Some(log) = self.orders.logs.get(&history) else { return Ok(()) };
+    fn check_verdict(&self, log_id: NodeId, blob: BlobId, request: &Request, verdict: &Verdict) -> Result<(), &'static str> {
+        let Some(log) = self.orders.logs.get(&log_id) else { return Ok(()) };
         let bucket = Bucket::of(blob);
         let needed = bucket
             .iter()
             .flat_map(|bucket| if blob == bucket.settings { &bucket.keys[..] } else { std::slice::from_ref(&bucket.settings) });
-        if !needed.copied().chain([blob]).all(|blob| self.is_certain(history, blob, log.last(blob))) {
+        if !needed.copied().chain([blob]).all(|blob| self.is_certain(log_id, blob, log.last(blob))) {
             return Ok(());
         }
         let value = log.value(blob);
@@ -267,8 +267,8 @@ impl Checker {
                 .filter(|bucket| bucket.keys.iter().any(|key| log.value(*key).is_some()))
                 .map(|_| Rejection::BucketNotEmpty),
         ];
-        // The bytes of another history's version may lie behind a tombstone, and a delete removes them.
-        let has_siblings = self.versions_of(blob).any(|made| made.version.writer != history);
+        // The bytes of another log's version may lie behind a tombstone, and a delete removes them.
+        let has_siblings = self.versions_of(blob).any(|made| made.version.writer != log_id);
         let is_right = match verdict {
             Verdict::Written { replaced, .. } => {
                 let is_allowed = |reason: &Rejection| has_siblings && matches!(reason, Rejection::Deleted(_));
@@ -298,7 +298,7 @@ impl Checker {
         let is_right = match result {
             _ if attempts.verdicts.iter().any(is_answer) => true,
             Err(WriteError::Undecided | WriteError::Store(_)) => true,
-            Err(WriteError::Rejected(rejection)) if !matches!(rejection, Rejection::NoSuchVersion | Rejection::HistoryTooLong) => false,
+            Err(WriteError::Rejected(rejection)) if !matches!(rejection, Rejection::NoSuchVersion | Rejection::ClockTooLong) => false,
             Err(_) => {
                 attempts.unavailable += 1;
                 attempts.is_accounted_for()

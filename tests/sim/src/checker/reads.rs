@@ -5,10 +5,10 @@
 //!
 //! 1. A read of one or several keys shows the state after one slot, and not after an earlier slot than the last that
 //!    was visible when the read began.
-//! 2. A read covers the records that the founder of the history had.
+//! 2. A read covers the records that the founder of the log had.
 //! 3. A disk that has applied a slot, and is not marked as incomplete, covers all versions up to that slot.
 //!
-//! Each history has its own order, because nothing is promised across a recovery.
+//! Each log has its own order, because nothing is promised across a recovery.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use gossip_cdn_protocol::{BlobId, NodeId, Record, Version};
 use super::Checker;
 use super::ordered::Log;
 
-/// The last visible slot of each history, by the writer of its versions.
+/// The last visible slot of each log, by the writer of its versions.
 pub(crate) type Visible = BTreeMap<NodeId, u64>;
 
 impl Log {
@@ -42,24 +42,24 @@ impl Checker {
         &self.visible
     }
 
-    pub(crate) fn on_visible(&mut self, history: NodeId, slot: u64) {
-        let visible = self.visible.entry(history).or_default();
+    pub(crate) fn on_visible(&mut self, log_id: NodeId, slot: u64) {
+        let visible = self.visible.entry(log_id).or_default();
         *visible = slot.max(*visible);
     }
 
-    /// A node of that history shows these records to a read that began when `began` was visible.
-    pub(crate) fn on_read(&mut self, host: usize, history: NodeId, began: &Visible, records: &[(BlobId, Record)]) {
+    /// A node of that log shows these records to a read that began when `began` was visible.
+    pub(crate) fn on_read(&mut self, host: usize, log_id: NodeId, began: &Visible, records: &[(BlobId, Record)]) {
         if !self.is_subverted {
-            match self.place_read(history, began.get(&history).copied().unwrap_or(0), records) {
-                Ok(slot) => self.on_visible(history, slot),
+            match self.place_read(log_id, began.get(&log_id).copied().unwrap_or(0), records) {
+                Ok(slot) => self.on_visible(log_id, slot),
                 Err(what) => self.fail(format!("a read at n{host} {what}")),
             }
         }
     }
 
     /// The first slot after which a read could show these records.
-    fn place_read(&self, history: NodeId, visible: u64, records: &[(BlobId, Record)]) -> Result<u64, String> {
-        let Some(log) = self.orders.logs.get(&history) else { return Ok(0) };
+    fn place_read(&self, log_id: NodeId, visible: u64, records: &[(BlobId, Record)]) -> Result<u64, String> {
+        let Some(log) = self.orders.logs.get(&log_id) else { return Ok(0) };
         let (mut first, mut end) = (visible, u64::MAX);
         for (blob, record) in records {
             let least = log.version_at(*blob, visible);
@@ -67,8 +67,8 @@ impl Checker {
             if let Some(missed) = base.chain(least).find(|version| !self.is_covered(*blob, record, version)) {
                 return Err(format!("is stale: it misses {} of {blob}, although slot {visible} was visible", missed.id()));
             }
-            let own = record.versions().iter().find(|version| version.writer == history).or(least);
-            if self.is_certain(history, *blob, own) {
+            let own = record.versions().iter().find(|version| version.writer == log_id).or(least);
+            if self.is_certain(log_id, *blob, own) {
                 let (from, until) = log.span(*blob, record.winner()).ok_or_else(|| format!("shows a version of {blob} that has lost"))?;
                 (first, end) = (first.max(from), end.min(until));
             }
@@ -82,8 +82,8 @@ impl Checker {
     }
 
     /// A complete disk has applied that slot.
-    pub(crate) fn on_applied(&mut self, host: usize, history: NodeId, slot: u64, has: impl Fn(BlobId, &Version) -> bool) {
-        let Some(log) = self.orders.logs.get(&history) else { return };
+    pub(crate) fn on_applied(&mut self, host: usize, log_id: NodeId, slot: u64, has: impl Fn(BlobId, &Version) -> bool) {
+        let Some(log) = self.orders.logs.get(&log_id) else { return };
         let mut versions = log.versions.keys().filter_map(|blob| Some((*blob, log.version_at(*blob, slot)?)));
         if let Some((blob, version)) = versions.find(|(blob, version)| !has(*blob, version) && !self.memory.is_lost(*blob, version.id())) {
             self.fail(format!("n{host} has applied slot {slot}, and lacks {} of {blob}", version.id()));

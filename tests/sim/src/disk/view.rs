@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::ops::Bound;
 use std::rc::Rc;
 
-use gossip_cdn_protocol::history::chain::Link;
-use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
-use gossip_cdn_protocol::history::message::{Message, MessageId};
-use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
-use gossip_cdn_protocol::history::outcome::Pin;
+use gossip_cdn_protocol::log::chain::Link;
+use gossip_cdn_protocol::log::disk::{LogStore, Place, Remembered};
+use gossip_cdn_protocol::log::message::{Message, MessageId};
+use gossip_cdn_protocol::log::ordered::{Ballot, Batch};
+use gossip_cdn_protocol::log::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::Layout;
@@ -121,45 +121,45 @@ impl Store for View {
         self.0.borrow().is_short
     }
 
-    fn history(&self) -> &dyn HistoryStore {
+    fn log(&self) -> &dyn LogStore {
         self
     }
 }
 
-impl HistoryStore for View {
+impl LogStore for View {
     fn remembered(&self) -> Result<Remembered, StoreError> {
-        self.0.borrow().history.remembered()
+        self.0.borrow().log.remembered()
     }
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError> {
-        self.0.borrow().history.slots(from, limit)
+        self.0.borrow().log.slots(from, limit)
     }
 
     fn tail(&self) -> Result<Vec<u64>, StoreError> {
-        self.0.borrow().history.tail()
+        self.0.borrow().log.tail()
     }
 
     fn link(&self, slot: u64) -> Result<Option<Link>, StoreError> {
-        self.0.borrow().history.link(slot)
+        self.0.borrow().log.link(slot)
     }
 
     fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreError> {
-        self.0.borrow().history.ballot(slot)
+        self.0.borrow().log.ballot(slot)
     }
 
     fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreError> {
-        self.0.borrow().history.places(from, limit)
+        self.0.borrow().log.places(from, limit)
     }
 
     fn place(&self, id: MessageId) -> Result<Option<Place>, StoreError> {
-        self.0.borrow().history.place(id)
+        self.0.borrow().log.place(id)
     }
 
     fn message(&self, id: MessageId) -> Result<Option<Message>, StoreError> {
-        self.0.borrow().history.message(id)
+        self.0.borrow().log.message(id)
     }
 
     fn first_index_after(&self, slot: u64) -> Result<u64, StoreError> {
-        self.0.borrow().history.first_index_after(slot)
+        self.0.borrow().log.first_index_after(slot)
     }
 }

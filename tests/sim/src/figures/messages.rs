@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
-use gossip_cdn_protocol::history::message::Channel;
+use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
+use gossip_cdn_protocol::log::message::Channel;
 
 use super::{FAR, MANY, Table, secs};
 use crate::broadcasts::Broadcasts;
@@ -12,7 +12,7 @@ use crate::meter::{Report, Samples, ratio, seconds};
 use crate::network::Latency;
 use crate::world::{Model, World};
 
-/// Hosts that know each other and belong to one history, with the full number of voters.
+/// Hosts that know each other and belong to one log, with the full number of voters.
 fn assembled(count: usize, voters: usize, latency: Latency) -> World {
     let mut world = World::modelled(1, Model { latency, bootstrap: false, ..Model::default() });
     world.max_voters(voters);

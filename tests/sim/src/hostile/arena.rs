@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall};
-use gossip_cdn_protocol::history::message::{Body, Channel};
 use gossip_cdn_protocol::io::{Barrier, CallError, Fetch, FetchError, Refusal, Say};
+use gossip_cdn_protocol::log::message::{Body, Channel};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Kind, Request};
 use gossip_cdn_protocol::{Command, Event, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, PublicKey, WallTime};

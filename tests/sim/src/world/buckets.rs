@@ -33,7 +33,7 @@ pub(super) struct Read {
     /// The microseconds between the end of the barrier and the look at the store.
     delay: u64,
     began: Visible,
-    /// The node's history and its count of early versions, once the barrier has passed.
+    /// The node's log and its count of early versions, once the barrier has passed.
     passed: Option<(NodeId, u64)>,
 }
 
@@ -78,7 +78,7 @@ impl World {
     pub(super) fn on_barrier(&mut self, number: usize, mut read: Box<Read>, result: Result<u64, Unavailable>) {
         match result {
             Ok(early) => {
-                read.passed = self.history_writer_id(number).map(|history| (history, early));
+                read.passed = self.log_writer_id(number).map(|log| (log, early));
                 self.at(self.now + read.delay, Event::Look(self.hosts[number].this_generation(), read));
             }
             Err(why) => _ = self.found.insert(read.call, Err(why)),
@@ -93,9 +93,9 @@ impl World {
         }
         let records: Vec<_> = read.blobs.iter().map(|blob| (*blob, self.record(number, *blob))).collect();
         self.note(Some(number), format_args!("answers c{}: read", read.call.0));
-        if let Some((history, _)) = read.passed.filter(|(history, _)| self.history_writer_id(number) == Some(*history)) {
+        if let Some((log, _)) = read.passed.filter(|(log, _)| self.log_writer_id(number) == Some(*log)) {
             self.coverage.reads += 1;
-            self.checker.on_read(number, history, &read.began, &records);
+            self.checker.on_read(number, log, &read.began, &records);
         }
         self.found.insert(read.call, Ok(records.iter().map(|(_, record)| value_of(&record.winner()?.content)).collect()));
     }
@@ -117,8 +117,8 @@ impl World {
         let (is_brief, key) = (self.rng.random_ratio(1, 4), self.rng.random_range(0..KEYS.len()));
         // The second bucket has one key in use, so that it is often empty.
         let (bucket, key) = if is_brief { (&STRONG[1], 0) } else { (&STRONG[0], key) };
-        let (history, age, payload) = (self.history_writer_id(host), usize::from(self.rng.random_ratio(1, 4)), self.fresh_payload());
-        let value = |blob, age| history.and_then(|history| self.checker.value(history, blob, age));
+        let (log, age, payload) = (self.log_writer_id(host), usize::from(self.rng.random_ratio(1, 4)), self.fresh_payload());
+        let value = |blob, age| log.and_then(|log| self.checker.value(log, blob, age));
         let (exists, seen) = (value(bucket.settings, 0).is_some(), value(bucket.keys[key], age));
         let mut wish = match self.rng.random_range(0..20) {
             0..6 => return self.read_by_dice(host, bucket, key),

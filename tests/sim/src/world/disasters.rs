@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::disk::Founding;
+use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, NodeId};
 use rand::RngExt;
@@ -24,7 +24,7 @@ impl World {
         self.placed.on_loss(self.now, None);
         let empty = Disk::new(self.settings.plant).image();
         self.spoil(number, |disk| drop(disk.put_back(empty)));
-        self.chronicle.on_put_back(number, &self.hosts[number].disk.history());
+        self.chronicle.on_put_back(number, &self.hosts[number].disk.log());
         self.founders.remove(&number);
         (self.hosts[number].kept, self.hosts[number].rotations) = (None, 0);
         self.checker.on_given_up(number, self.hosts[number].id);
@@ -59,9 +59,9 @@ impl World {
         self.ask(number, Command::Recover)
     }
 
-    /// Whether a recovery has founded a history.
+    /// Whether a recovery has founded a log.
     pub(super) fn has_recovered(&self) -> bool {
-        self.quorums.histories().any(|(founding, _)| founding.timeline() > 0)
+        self.quorums.logs().any(|(founding, _)| founding.timeline() > 0)
     }
 
     pub(super) fn lose_disk_by_dice(&mut self, number: usize) {
@@ -126,37 +126,36 @@ impl World {
         }
     }
 
-    /// Whether the honest hosts belong to more than one history.
+    /// Whether the honest hosts belong to more than one log.
     pub(super) fn is_divided(&self) -> bool {
-        self.honest().filter_map(|host| host.disk.history().founding()).collect::<BTreeSet<_>>().len() > 1
+        self.honest().filter_map(|host| host.disk.log().founding()).collect::<BTreeSet<_>>().len() > 1
     }
 
     /// Does what `doctor` advises, but only where the nodes cannot go on by themselves.
     pub(super) fn operate(&mut self) {
-        let running = || self.honest().filter_map(|host| Some((host, host.core.as_ref()?.history())));
-        let present: BTreeSet<Founding> = running().filter_map(|(_, history)| history.founding()).collect();
+        let running = || self.honest().filter_map(|host| Some((host, host.core.as_ref()?.log())));
+        let present: BTreeSet<Founding> = running().filter_map(|(_, log)| log.founding()).collect();
         let is_usable = |founding: &Founding| {
             let here: BTreeSet<NodeId> = running().map(|(host, _)| host.id).collect();
             // A lost node may have been the only one to know that the voters had changed.
-            let members = running().map(|(_, history)| history).filter(|history| history.founding() == Some(*founding));
-            let has_majority = members.max_by_key(|history| history.decided()).is_some_and(|history| history.voters().is_majority(&here));
-            let has_source = running()
-                .any(|(host, history)| history.founding() == Some(*founding) && history.is_complete() && host.owner() == OwnerId::FOUNDER);
+            let members = running().map(|(_, log)| log).filter(|log| log.founding() == Some(*founding));
+            let has_majority = members.max_by_key(|log| log.decided()).is_some_and(|log| log.voters().is_majority(&here));
+            let has_source =
+                running().any(|(host, log)| log.founding() == Some(*founding) && log.is_complete() && host.owner() == OwnerId::FOUNDER);
             has_majority
                 && has_source
-                && running().all(|(_, history)| !history.has_left(founding.id))
+                && running().all(|(_, log)| !log.has_left(founding.id))
                 && !present.iter().any(|other| other.succeeds(founding))
         };
-        let is_frozen = self.open_recoveries > 0 && running().any(|(_, history)| history.is_frozen());
+        let is_frozen = self.open_recoveries > 0 && running().any(|(_, log)| log.is_frozen());
         let Some(chosen) = present.iter().copied().filter(is_usable).max_by_key(Founding::timeline).filter(|_| !is_frozen) else {
             return self.recover_anywhere();
         };
         let is_apart = |founding: Founding| founding != chosen && !chosen.succeeds(&founding);
-        let apart: Vec<usize> =
-            running().filter(|(_, history)| history.founding().is_some_and(is_apart)).map(|(host, _)| host.number).collect();
+        let apart: Vec<usize> = running().filter(|(_, log)| log.founding().is_some_and(is_apart)).map(|(host, _)| host.number).collect();
         for host in apart {
             self.coverage.adoptions += 1;
-            self.ask(host, Command::AdoptHistory(chosen.id));
+            self.ask(host, Command::AdoptLog(chosen.id));
         }
     }
 }

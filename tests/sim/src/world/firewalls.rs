@@ -52,7 +52,7 @@ impl World {
 
     /// The hosts that a host takes for the voters.
     pub fn voting_hosts(&self, at: usize) -> Vec<usize> {
-        let votes = |id| self.hosts[at].core.as_ref().is_some_and(|core| core.history().epoch().voters.contains(id));
+        let votes = |id| self.hosts[at].core.as_ref().is_some_and(|core| core.log().epoch().voters.contains(id));
         self.hosts.iter().filter(|host| votes(&host.id)).map(|host| host.number).collect()
     }
 

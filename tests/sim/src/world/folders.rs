@@ -1,6 +1,6 @@
 //! Simulates copying a disk or restoring it from a backup, and the key replacement that follows.
 
-use gossip_cdn_protocol::history::conflict::Conflict;
+use gossip_cdn_protocol::log::conflict::Conflict;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::{Node, NodeId};
 use rand::RngExt;
@@ -32,15 +32,15 @@ pub(super) struct Kept {
 impl World {
     /// Keeps the state of a host's disk, as a backup does.
     pub fn back_up(&mut self, number: usize) {
-        let may_leave = self.may_leave_history();
+        let may_leave = self.may_leave_log();
         let host = &mut self.hosts[number];
         if host.generation > 0 && host.kept.is_none() {
-            self.chronicle.on_copy(&host.disk.history(), may_leave);
+            self.chronicle.on_copy(&host.disk.log(), may_leave);
             host.kept = Some(Kept { platter: host.disk.image(), key: host.key.clone(), horizon: self.checker.horizon(host.id) });
         }
     }
 
-    fn may_leave_history(&self) -> bool {
+    fn may_leave_log(&self) -> bool {
         self.plan.has(FaultKind::TwoFounders) || self.settings.strong
     }
 
@@ -51,7 +51,7 @@ impl World {
         self.at(at, Event::PutBack(number));
     }
 
-    /// Puts a disk back, unless that breaks a promise: the message history needs the disks of a majority of its voters.
+    /// Puts a disk back, unless that breaks a promise: the log needs the disks of a majority of its voters.
     pub(super) fn put_back_by_dice(&mut self, number: usize) {
         let again = if self.careless { Again::Unawares } else { Again::Restored };
         if again == Again::Unawares || self.spend_voter_loss(number) {
@@ -60,8 +60,8 @@ impl World {
     }
 
     pub(super) fn spend_voter_loss(&mut self, number: usize) -> bool {
-        let (id, founding) = (self.hosts[number].id, self.hosts[number].disk.history().founding());
-        let disks = self.hosts.iter().map(|host| host.disk.history());
+        let (id, founding) = (self.hosts[number].id, self.hosts[number].disk.log().founding());
+        let disks = self.hosts.iter().map(|host| host.disk.log());
         let epochs = disks.filter(|disk| disk.founding() == founding).filter_map(|disk| disk.epoch());
         let Some(epoch) = epochs.max_by_key(|epoch| epoch.number).filter(|epoch| epoch.voters.contains(&id)) else { return true };
         let others = self.hosts.iter().map(|host| host.id).filter(|other| *other != id).collect();
@@ -90,7 +90,7 @@ impl World {
             let disks: Vec<_> = self.hosts.iter().map(|host| host.disk.platter()).collect();
             let platters: Vec<_> = disks.iter().map(|disk| &**disk).collect();
             self.checker.on_put_back(number, id, &before, &platters);
-            self.chronicle.on_put_back(number, platters[number].history());
+            self.chronicle.on_put_back(number, platters[number].log());
             drop(platters);
             drop(disks);
             self.acted(FaultKind::RestoredDisk);
@@ -110,7 +110,7 @@ impl World {
         let copy = self.add();
         let (of, key, id) = (&self.hosts[number], self.hosts[number].key.clone(), self.hosts[number].id);
         let (image, horizon) = (of.disk.image(), self.checker.horizon(id));
-        self.chronicle.on_copy(image.history(), self.may_leave_history());
+        self.chronicle.on_copy(image.log(), self.may_leave_log());
         let host = &mut self.hosts[copy];
         (host.key, host.id) = (key, id);
         host.disk.put_back(image);

@@ -9,11 +9,11 @@
 //!    equivocates, sending each victim different versions with the same ids. The checker does not track these blobs,
 //!    but the honest hosts must still converge on them.
 
-use gossip_cdn_protocol::history::causal::Tell;
-use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
-use gossip_cdn_protocol::history::ordered::{self, Ballot, Batch, Step};
-use gossip_cdn_protocol::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
-use gossip_cdn_protocol::history::rpc::{Ask, HistoryCall, Known, News};
+use gossip_cdn_protocol::log::causal::Tell;
+use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
+use gossip_cdn_protocol::log::ordered::{self, Ballot, Batch, Step};
+use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
+use gossip_cdn_protocol::log::rpc::{Ask, Known, LogCall, News};
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope, Seal};
 use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::model::member::Suspicion;
@@ -129,7 +129,7 @@ impl World {
             4 if !self.healing => self.forge_wild(victim, 1),
             5 if !self.healing => self.forge_ordered(victim),
             6 | 7 if !self.healing && self.settings.strong => self.forge_ordered(victim),
-            _ => self.forge_history(victim),
+            _ => self.forge_log(victim),
         };
         request.into_iter().for_each(|request| self.send_as_adversary(victim, request));
     }
@@ -216,9 +216,8 @@ impl World {
         let honest = if self.settings.strong { STRONG[0].keys.choose(&mut self.rng).copied() } else { self.client.choose(&mut self.rng) };
         let blob = honest.filter(|_| self.rng.random_ratio(3, 4)).unwrap_or(wild);
         let (held, writer, stamp) = (self.pending(victim, blob), self.honest_member(victim)?.id, self.any_stamp(victim));
-        let (forger, log_id, replica) =
-            (self.forger.as_ref()?, self.history_writer_id(victim)?, self.hosts[victim].core.as_ref()?.history());
-        let (history, period, adversary) = (replica.founding()?.id, replica.tail().period(), forger.adversary.id);
+        let (forger, log_id, replica) = (self.forger.as_ref()?, self.log_writer_id(victim)?, self.hosts[victim].core.as_ref()?.log());
+        let (log, period, adversary) = (replica.founding()?.id, replica.tail().period(), forger.adversary.id);
         let mut version = forger.version(blob, log_id, stamp, held.join(), &mut self.rng);
         if let (Content::Payload(forged), Some(real)) = (&mut version.content, held.payloads().next()) {
             forged.kind.clone_from(&real.kind);
@@ -236,13 +235,13 @@ impl World {
                     Outcome { request: id, requester: writer, verdict: Verdict::Written { version: Box::new(version), replaced: true } };
                 let batch = Batch::of(vec![ordered::Entry::Outcomes(Outcomes { period, list: vec![outcome] })]);
                 let news = News { slots: [(replica.decided() + 1, batch)].into(), ..News::default() };
-                Request::History(Box::new(HistoryCall { history, ask: Ask::Tell(news) }))
+                Request::Log(Box::new(LogCall { log, ask: Ask::Tell(news) }))
             }
             3 => Request::Pin(PinRequest {
-                history,
+                log,
                 pins: vec![WantedPin { request: id, period, hash: version.content.payload()?.hash, size: 1 }],
             }),
-            4 => Request::Freeze(Freeze { ancestor: Some(history), timeline: 0, is_over: false }),
+            4 => Request::Freeze(Freeze { ancestor: Some(log), timeline: 0, is_over: false }),
             _ => {
                 let (requester, seen) = (
                     if self.rng.random() { writer } else { adversary },
@@ -259,7 +258,7 @@ impl World {
                     seen,
                     seal,
                 };
-                Request::Submit(Submission { history, requests: vec![request], slot: None })
+                Request::Submit(Submission { log, requests: vec![request], slot: None })
             }
         })
     }
@@ -272,16 +271,16 @@ impl World {
     }
 
     /// Slots, epochs, ballots and messages of others; or a message of its own, under a name that it uses elsewhere too.
-    fn forge_history(&mut self, victim: usize) -> Option<Request> {
+    fn forge_log(&mut self, victim: usize) -> Option<Request> {
         let (honest, adversary) = (self.honest_member(victim)?.id, self.forger.as_ref()?.adversary.id);
-        let history = self.hosts[victim].core.as_ref()?.history();
+        let log = self.hosts[victim].core.as_ref()?.log();
         let message = |sender, channel, body| {
-            let id = (1..).map(|sequence| MessageId { sender, channel, sequence }).find(|id| !history.is_delivered(*id))?;
+            let id = (1..).map(|sequence| MessageId { sender, channel, sequence }).find(|id| !log.is_delivered(*id))?;
             Some(Message { id, frontier: Frontier::default(), media_type: "a".into(), body, sent: WallTime(1) })
         };
         let forged = |channel| message(honest, channel, Body::Text("forged".into()));
         let number = 1 << self.rng.random_range(0..64);
-        let (slot, epoch, ballot) = (history.decided() + 1, history.epoch(), Ballot { round: number, node: honest });
+        let (slot, epoch, ballot) = (log.decided() + 1, log.epoch(), Ballot { round: number, node: honest });
         let batch = Batch::of(vec![ordered::Entry::Message(forged(Channel::Ordered)?), ordered::Entry::Epoch(epoch.with(adversary))]);
         let ask = match self.rng.random_range(0..9) {
             0 => Ask::Tell(News { slots: [(slot, batch)].into(), ..News::default() }),
@@ -297,7 +296,7 @@ impl World {
             6 | 7 if !self.healing => Ask::HandOver(vec![message(adversary, Channel::Ordered, self.chronicle.body(victim, adversary))?]),
             _ => Ask::HandOver(vec![forged(Channel::Ordered)?]),
         };
-        Some(Request::History(Box::new(HistoryCall { history: history.founding()?.id, ask })))
+        Some(Request::Log(Box::new(LogCall { log: log.founding()?.id, ask })))
     }
 }
 

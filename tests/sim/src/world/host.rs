@@ -311,9 +311,9 @@ impl World {
             Err(fault) => self.checker.fail(format!("n{number} cannot start: {fault}")),
         }
         self.checker.require(incarnation > told, || format!("n{number} starts again as incarnation {incarnation}, which it was before"));
-        let told_before = self.chronicle.on_start(number, &self.hosts[number].disk.history());
-        self.require_of_history(told_before);
-        self.quorums.on_start(id, &self.hosts[number].disk.history());
+        let told_before = self.chronicle.on_start(number, &self.hosts[number].disk.log());
+        self.require_of_log(told_before);
+        self.quorums.on_start(id, &self.hosts[number].disk.log());
         self.check_applied(number);
         self.checker.on_issued(id, incarnation);
         self.watch.on_start(id, generation);

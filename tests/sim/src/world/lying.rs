@@ -1,13 +1,13 @@
 //! Simulates a trusted host that sends false information about other members and about the data that it has.
 //!
-//! 1. The host reports all members as failed and invents new ones. It sends records and history pages late,
+//! 1. The host reports all members as failed and invents new ones. It sends records and log pages late,
 //!    incompletely or not at all.
 //! 2. It forges nothing that only a signature check could detect: it does not write or vote as another node, or change
 //!    another node's address or incarnation number. [`super::forging`] covers those attacks.
 //! 3. Once the host stops lying, the network must converge as usual: no acknowledged write is lost, all records and
 //!    histories are equal, and all nodes see each other as alive.
 
-use gossip_cdn_protocol::history::rpc::{HistoryAnswer, Known};
+use gossip_cdn_protocol::log::rpc::{Known, LogAnswer};
 use gossip_cdn_protocol::model::item::Item;
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::sketch::Cell;
@@ -61,7 +61,7 @@ impl World {
             | Request::Submit(_)
             | Request::Barrier(_)
             | Request::Freeze(_)
-            | Request::History(_) => return,
+            | Request::Log(_) => return,
         }
         self.acted(FaultKind::Liar);
     }
@@ -90,17 +90,17 @@ impl World {
             Answer::Probe(probed) => probed.alive = !probed.alive,
             Answer::Keeps(_) | Answer::Layout(_) => return,
             Answer::Holds(holds) => holds.holds = !holds.holds,
-            Answer::History(answer) => match &mut **answer {
-                HistoryAnswer::Versions(Known { slot, .. }) => *slot += self.rng.random_range(1..1000),
-                HistoryAnswer::Update(update) => update.pieces.truncate(update.pieces.len() / 2),
-                told @ HistoryAnswer::Told(_) => *told = HistoryAnswer::Busy,
-                HistoryAnswer::Vote(_)
-                | HistoryAnswer::VoteAtReserve(_)
-                | HistoryAnswer::Taken(_)
-                | HistoryAnswer::Holdings(_)
-                | HistoryAnswer::Link(_)
-                | HistoryAnswer::Busy
-                | HistoryAnswer::Elsewhere(_) => return,
+            Answer::Log(answer) => match &mut **answer {
+                LogAnswer::Versions(Known { slot, .. }) => *slot += self.rng.random_range(1..1000),
+                LogAnswer::Update(update) => update.pieces.truncate(update.pieces.len() / 2),
+                told @ LogAnswer::Told(_) => *told = LogAnswer::Busy,
+                LogAnswer::Vote(_)
+                | LogAnswer::VoteAtReserve(_)
+                | LogAnswer::Taken(_)
+                | LogAnswer::Holdings(_)
+                | LogAnswer::Link(_)
+                | LogAnswer::Busy
+                | LogAnswer::Elsewhere(_) => return,
             },
             Answer::Taken(_) | Answer::Grants(_) | Answer::Pin(_) | Answer::Submitted(_) | Answer::Barrier(_) | Answer::Frozen(_) => return,
         }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::{ClientCall, Target};
-use gossip_cdn_protocol::history::chain::Fork;
-use gossip_cdn_protocol::history::disk::Founding;
-use gossip_cdn_protocol::history::memory::MemoryHistory;
-use gossip_cdn_protocol::history::message::{Body, Channel, Message};
-use gossip_cdn_protocol::history::ordered::{Batch, Entry, Step};
-use gossip_cdn_protocol::history::rpc::Ask;
 use gossip_cdn_protocol::io::Say;
+use gossip_cdn_protocol::log::chain::Fork;
+use gossip_cdn_protocol::log::disk::Founding;
+use gossip_cdn_protocol::log::memory::MemoryLog;
+use gossip_cdn_protocol::log::message::{Body, Channel, Message};
+use gossip_cdn_protocol::log::ordered::{Batch, Entry, Step};
+use gossip_cdn_protocol::log::rpc::Ask;
 use gossip_cdn_protocol::wire::Request;
 use gossip_cdn_protocol::{Command, Input, NodeId};
 use rand::RngExt;
@@ -53,7 +53,7 @@ impl World {
         Some(call)
     }
 
-    /// From now on a host proposes other batches to the victim than to the rest, or to nobody. No rule of the history
+    /// From now on a host proposes other batches to the victim than to the rest, or to nobody. No rule of the log
     /// holds after that.
     pub fn let_deceive(&mut self, host: usize, victim: Option<usize>) {
         self.hosts[host].deceives = victim.map(|victim| self.hosts[victim].id);
@@ -63,7 +63,7 @@ impl World {
     /// Changes the messages in a batch that a host proposes to its victim.
     pub(super) fn equivocate(&self, host: usize, target: &Target, request: &mut Request) {
         if self.hosts[host].deceives.is_some_and(|victim| target.id == Some(victim))
-            && let Request::History(call) = request
+            && let Request::Log(call) = request
             && let Ask::Step(Step::Update { batch, .. }) = &mut call.ask
         {
             let forged = |message: &Message| Entry::Message(Message { body: Body::Text("forged".into()), ..message.clone() });
@@ -73,17 +73,17 @@ impl World {
 
     /// The forks that a host reports.
     pub fn forks(&self, host: usize) -> Vec<Fork> {
-        self.hosts[host].core.as_ref().map(|core| core.history().forks(core.membership())).unwrap_or_default()
+        self.hosts[host].core.as_ref().map(|core| core.log().forks(core.membership())).unwrap_or_default()
     }
 
-    /// The history that a host's disk belongs to.
+    /// The log that a host's disk belongs to.
     pub fn founding(&self, host: usize) -> Option<Founding> {
-        self.hosts[host].disk.history().founding()
+        self.hosts[host].disk.log().founding()
     }
 
     /// The last slot decided at a host.
     pub fn decided(&self, host: usize) -> u64 {
-        self.hosts[host].core.as_ref().map_or(0, |core| core.history().decided())
+        self.hosts[host].core.as_ref().map_or(0, |core| core.log().decided())
     }
 
     /// From now on, follows how causal messages get around.
@@ -98,24 +98,24 @@ impl World {
 
     /// The host that coordinates the ordered channel, if one does.
     pub fn coordinator(&self) -> Option<usize> {
-        let coordinates = |host: &&super::Host| host.core.as_ref().is_some_and(|core| core.history().coordinator() == Some(host.id));
+        let coordinates = |host: &&super::Host| host.core.as_ref().is_some_and(|core| core.log().coordinator() == Some(host.id));
         self.hosts.iter().find(coordinates).map(|host| host.number)
     }
 
     /// Why the histories of the running hosts differ, or lack a message that a node accepted or delivered; `None` if
     /// all is well.
     pub fn history_gap(&self) -> Option<String> {
-        self.with_histories(|disks| self.chronicle.gap(disks))
+        self.with_logs(|disks| self.chronicle.gap(disks))
     }
 
-    /// Whether the voters that are still there are a majority of the history's voters.
+    /// Whether the voters that are still there are a majority of the log's voters.
     pub(super) fn has_majority(&self) -> bool {
-        self.with_histories(has_majority)
+        self.with_logs(has_majority)
     }
 
-    fn with_histories<T>(&self, look: impl FnOnce(&[(usize, NodeId, &MemoryHistory)]) -> T) -> T {
+    fn with_logs<T>(&self, look: impl FnOnce(&[(usize, NodeId, &MemoryLog)]) -> T) -> T {
         let running = self.honest().filter(|host| host.core.is_some());
-        let disks: Vec<_> = running.map(|host| (host.number, host.id, host.disk.history())).collect();
+        let disks: Vec<_> = running.map(|host| (host.number, host.id, host.disk.log())).collect();
         look(&disks.iter().map(|(host, id, disk)| (*host, *id, &**disk)).collect::<Vec<_>>())
     }
 
@@ -126,7 +126,7 @@ impl World {
 
     /// Number of voters in the host's view.
     pub fn voters(&self, host: usize) -> usize {
-        self.hosts[host].core.as_ref().map_or(0, |core| core.history().epoch().voters.len())
+        self.hosts[host].core.as_ref().map_or(0, |core| core.log().epoch().voters.len())
     }
 
     /// A client sends a message to a random host, and may wait until it is delivered.
@@ -142,7 +142,7 @@ impl World {
         self.say(host, channel, wait);
     }
 
-    /// Another host founds a history too. At first it can reach only some of the others.
+    /// Another host founds a log too. At first it can reach only some of the others.
     pub(super) fn found_twice(&mut self) {
         let rival = self.rng.random_range(1..self.hosts.len());
         self.founders.insert(rival);
@@ -153,7 +153,7 @@ impl World {
 
     /// Fails if the message history broke a rule. If the world is careless, a disk may forget unnoticed what its node
     /// said and promised, and then no rule holds.
-    pub(super) fn require_of_history(&mut self, checked: Result<(), String>) {
+    pub(super) fn require_of_log(&mut self, checked: Result<(), String>) {
         if let Err(what) = checked
             && !self.careless
         {
@@ -168,37 +168,37 @@ impl World {
         self.gap().or_else(|| self.history_gap().filter(|_| has_messages)).or_else(log_gap).or_else(|| self.relay_gap())
     }
 
-    /// The histories that running nodes belong to, and one of them that none of these nodes has left.
+    /// The logs that running nodes belong to, and one of them that none of these nodes has left.
     fn foundings(&self) -> (BTreeSet<Founding>, Option<Founding>) {
-        let running = || self.hosts.iter().filter_map(|host| Some(host.core.as_ref()?.history()));
-        let all: BTreeSet<Founding> = running().filter_map(|history| history.founding()).collect();
-        let fits = |founding: &&Founding| running().all(|history| !history.has_left(founding.id));
+        let running = || self.hosts.iter().filter_map(|host| Some(host.core.as_ref()?.log()));
+        let all: BTreeSet<Founding> = running().filter_map(|log| log.founding()).collect();
+        let fits = |founding: &&Founding| running().all(|log| !log.has_left(founding.id));
         let chosen = all.iter().find(fits).copied();
         (all, chosen)
     }
 
-    /// Whether there are several histories, and some node has left each of them for another. Then they stay apart.
+    /// Whether there are several logs, and some node has left each of them for another. Then they stay apart.
     fn stays_apart(&self) -> bool {
         let (all, chosen) = self.foundings();
         self.plan.has(FaultKind::TwoFounders) && all.len() > 1 && chosen.is_none()
     }
 
-    /// An operator sees two histories, and makes the nodes of one of them adopt the other: one that none of them has
+    /// An operator sees two logs, and makes the nodes of one of them adopt the other: one that none of them has
     /// left.
-    pub(super) fn join_histories(&mut self) {
+    pub(super) fn join_logs(&mut self) {
         let (all, Some(chosen)) = self.foundings() else { return };
-        let belongs = |host: &&super::Host| host.core.as_ref().is_some_and(|core| core.history().founding() == Some(chosen));
+        let belongs = |host: &&super::Host| host.core.as_ref().is_some_and(|core| core.log().founding() == Some(chosen));
         let others: Vec<usize> = self.hosts.iter().filter(|host| host.core.is_some() && !belongs(host)).map(|host| host.number).collect();
         for host in others.into_iter().filter(|_| all.len() > 1) {
-            self.ask(host, Command::AdoptHistory(chosen.id));
+            self.ask(host, Command::AdoptLog(chosen.id));
         }
     }
 
-    /// An operator sees that there is no history, because the named founder never came back, and starts a host with
+    /// An operator sees that there is no log, because the named founder never came back, and starts a host with
     /// `--found`.
     pub(super) fn found_after_all(&mut self) {
         let gone = self.registry.founder.is_some_and(|named| self.hosts.iter().all(|host| host.id != named));
-        if gone && self.hosts.iter().all(|host| host.disk.history().founding().is_none()) {
+        if gone && self.hosts.iter().all(|host| host.disk.log().founding().is_none()) {
             self.founders.insert(0);
             self.kill(0, usize::MAX);
             self.start_process(0);

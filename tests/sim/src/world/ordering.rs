@@ -2,14 +2,14 @@
 //!
 //! 1. The newest decided version of each blob has its bytes on two disks, less those that were lost since its request
 //!    began. One disk is enough where there was one voter or `copies` was 1, unless the answer has promised two.
-//! 2. That holds only while no node has left the version's history, because a node drops its pins when it does.
+//! 2. That holds only while no node has left the version's log, because a node drops its pins when it does.
 //! 3. When the network is at rest, no pin is left and every tail is within its bound.
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore};
-use gossip_cdn_protocol::history::outcome::Outcomes;
 use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore};
+use gossip_cdn_protocol::log::outcome::Outcomes;
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist, Version};
 
@@ -45,25 +45,25 @@ impl Default for Ordering {
 }
 
 impl World {
-    /// The writer of the versions that a host's history decides.
-    pub(super) fn history_writer_id(&self, host: usize) -> Option<NodeId> {
-        self.hosts[host].core.as_ref()?.history_writer_id()
+    /// The writer of the versions that a host's log decides.
+    pub(super) fn log_writer_id(&self, host: usize) -> Option<NodeId> {
+        self.hosts[host].core.as_ref()?.log_writer_id()
     }
 
     /// A host asks its disk for something.
     pub(super) fn watch_persist(&mut self, number: usize, persist: &Persist) {
         let host = &self.hosts[number];
-        for change in &persist.history {
-            if let HistoryChange::Join(founding) = change {
+        for change in &persist.log {
+            if let LogChange::Join(founding) = change {
                 let platter = host.disk.platter();
                 let strong = platter.records().filter(|(key, _)| Bucket::of(key.blob).is_some());
                 self.checker
                     .on_founded(founding.writer_id(host.network), || strong.map(|(key, record)| (key.blob, record.clone())).collect());
-                // The history that the host leaves may still decide these writes.
+                // The log that the host leaves may still decide these writes.
                 platter.pinned().for_each(|hash| self.checker.endanger(hash));
-            } else if let HistoryChange::Accept(slot, accepted) = change {
+            } else if let LogChange::Accept(slot, accepted) = change {
                 accepted.batch.outcomes().into_iter().for_each(|outcomes| self.checker.on_proposed(*slot, outcomes));
-            } else if let HistoryChange::Decide(_, batch, epoch) = change
+            } else if let LogChange::Decide(_, batch, epoch) = change
                 && let Some(outcomes) = batch.outcomes().filter(|_| epoch.is_only(host.id))
             {
                 self.checker.on_decided_alone(number, outcomes);
@@ -71,22 +71,22 @@ impl World {
         }
     }
 
-    /// Changes of a host's history have become durable.
-    pub(super) fn watch_history(&mut self, number: usize, changes: &[HistoryChange]) {
+    /// Changes of a host's log have become durable.
+    pub(super) fn watch_log(&mut self, number: usize, changes: &[LogChange]) {
         let sound = self.quorums.on_durable(self.hosts[number].id, changes);
-        self.require_of_history(sound.map_err(|what| format!("n{number} has {what}")));
+        self.require_of_log(sound.map_err(|what| format!("n{number} has {what}")));
         self.quorums.take_chosen().into_iter().for_each(|chosen| self.on_chosen(number, chosen));
         for change in changes {
-            self.coverage.skips += u64::from(matches!(change, HistoryChange::Skip(_)));
-            self.coverage.catch_ups += u64::from(matches!(change, HistoryChange::CaughtUp(_)));
-            if let HistoryChange::Decide(_, _, epoch) = change
+            self.coverage.skips += u64::from(matches!(change, LogChange::Skip(_)));
+            self.coverage.catch_ups += u64::from(matches!(change, LogChange::CaughtUp(_)));
+            if let LogChange::Decide(_, _, epoch) = change
                 && epoch.number > self.ordering.epoch
             {
                 self.ordering.epoch = epoch.number;
                 self.on_new_voters();
             }
         }
-        if changes.iter().any(|change| matches!(change, HistoryChange::Decide(..) | HistoryChange::Skip(_) | HistoryChange::CaughtUp(_))) {
+        if changes.iter().any(|change| matches!(change, LogChange::Decide(..) | LogChange::Skip(_) | LogChange::CaughtUp(_))) {
             self.check_applied(number);
         }
     }
@@ -103,28 +103,28 @@ impl World {
         }
     }
 
-    /// The history of a host's disk and the last slot that it has applied; `None` if its records are incomplete.
+    /// The log of a host's disk and the last slot that it has applied; `None` if its records are incomplete.
     pub(super) fn applied(&self, number: usize) -> Option<(NodeId, u64)> {
-        let history = self.hosts[number].disk.history();
-        let founding = history.founding().filter(|_| !history.is_incomplete())?;
-        Some((founding.writer_id(self.hosts[number].network), history.decided()))
+        let log = self.hosts[number].disk.log();
+        let founding = log.founding().filter(|_| !log.is_incomplete())?;
+        Some((founding.writer_id(self.hosts[number].network), log.decided()))
     }
 
     /// Fails if a host's disk lacks a version of a slot that it has applied.
     pub(super) fn check_applied(&mut self, number: usize) {
         let (host, hasher) = (&self.hosts[number], &self.ordering.hasher);
         let platter = host.disk.platter();
-        let Some(founding) = platter.history().founding().filter(|_| !host.is_hostile()) else { return };
-        let (history, slot) = (founding.writer_id(host.network), platter.history().decided());
-        self.checker.on_visible(history, slot);
-        if !platter.history().is_incomplete() {
-            self.checker.on_applied(number, history, slot, |blob, version| platter.covers(hasher.key(blob), version));
+        let Some(founding) = platter.log().founding().filter(|_| !host.is_hostile()) else { return };
+        let (log, slot) = (founding.writer_id(host.network), platter.log().decided());
+        self.checker.on_visible(log, slot);
+        if !platter.log().is_incomplete() {
+            self.checker.on_applied(number, log, slot, |blob, version| platter.covers(hasher.key(blob), version));
         }
     }
 
     /// The number of disks that a write at that host has to reach before it is ordered.
     pub(super) fn disks_promised(&self, number: usize) -> usize {
-        let voters = self.hosts[number].core.as_ref().map_or(0, |core| core.history().voters().voters.len());
+        let voters = self.hosts[number].core.as_ref().map_or(0, |core| core.log().voters().voters.len());
         if voters > 1 { self.honest_copies(2) } else { 1 }
     }
 
@@ -163,13 +163,13 @@ impl World {
         self.honest().filter(|host| host.core.is_some()).find_map(|host| {
             let platter = host.disk.platter();
             let pin = platter.pinned().next().map(|hash| format!("n{} still pins {}", host.number, transcript::hash(hash)));
-            pin.or_else(|| self.is_overdue(platter.history()).then(|| format!("the tail of n{} exceeds its bound", host.number)))
+            pin.or_else(|| self.is_overdue(platter.log()).then(|| format!("the tail of n{} exceeds its bound", host.number)))
         })
     }
 
     /// Whether a tail is too large although its first slot is no longer needed.
-    fn is_overdue(&self, history: &impl HistoryStore) -> bool {
-        let slots = history.slots(0, usize::MAX).unwrap_or_default();
+    fn is_overdue(&self, log: &impl LogStore) -> bool {
+        let slots = log.slots(0, usize::MAX).unwrap_or_default();
         let tail: Vec<(u64, &Outcomes)> = slots.iter().filter_map(|(slot, batch)| Some((*slot, batch.outcomes()?))).collect();
         let (Some((first, oldest)), Some((last, newest))) = (tail.first(), tail.last()) else { return false };
         let is_needed = oldest.period + 1 >= newest.period || first + self.retention.slots > *last;

@@ -10,7 +10,7 @@
 //! 3. treats all nodes of the hostile guest as one peer when it counts copies and when it fetches payloads;
 //! 4. stops responding to those nodes once it knows that the guest has been expelled.
 //!
-//! A hostile guest that may vote can break the history, and make honest nodes give up their keys. The only rule left is
+//! A hostile guest that may vote can break the log, and make honest nodes give up their keys. The only rule left is
 //! that it cannot invent a write of another owner.
 
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
@@ -108,7 +108,7 @@ impl World {
         let Some(core) = host.core.as_ref().filter(|_| self.forger.is_some() && !host.is_hostile() && !self.checker.is_subverted) else {
             return;
         };
-        let votes = core.history().epoch().voters.iter().any(|voter| self.is_hostile(*voter));
+        let votes = core.log().epoch().voters.iter().any(|voter| self.is_hostile(*voter));
         self.checker.require(!votes, || format!("n{number} lets a node of the hostile guest vote"));
         for claim in claims {
             let holds = if self.is_hostile(claim.id) {

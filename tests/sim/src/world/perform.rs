@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall, Target};
-use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::history::outcome::RequestId;
 use gossip_cdn_protocol::io::{CallError, Event as Noted, Misbehaviour, RecoverError, Refusal, Reply, Written};
+use gossip_cdn_protocol::log::disk::LogChange;
+use gossip_cdn_protocol::log::outcome::RequestId;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::placement::transfer::Lane;
@@ -102,15 +102,15 @@ impl World {
             Noted::MemberChanged(id, state) => self.watch.on_belief(number, *id, *state, self.now, &mut self.report),
             Noted::Refuted(_) => self.report.refutations += 1,
             Noted::Delivered(place) => {
-                let checked = self.chronicle.on_delivered(number, *place, &self.hosts[number].disk.history());
-                self.require_of_history(checked);
+                let checked = self.chronicle.on_delivered(number, *place, &self.hosts[number].disk.log());
+                self.require_of_log(checked);
                 if let Some(broadcasts) = &mut self.broadcasts {
                     broadcasts.on_delivered(self.hosts[number].id, place.id, self.now);
                 }
             }
-            Noted::HistoryForked(fork) => self.require_of_history(Err(format!("n{number} reports {fork:?}, but all voters are honest"))),
-            Noted::HistoryJoined(_)
-            | Noted::HistoriesApart(..)
+            Noted::LogForked(fork) => self.require_of_log(Err(format!("n{number} reports {fork:?}, but all voters are honest"))),
+            Noted::LogJoined(_)
+            | Noted::LogsApart(..)
             | Noted::Conflict(_)
             | Noted::Misbehaved(..)
             | Noted::NoHolder(_)
@@ -193,7 +193,7 @@ impl World {
                 Reply::Layout(result) => format!("layout {result:?}"),
                 Reply::Introduce(result) => format!("introduced: {}", result.is_ok()),
                 Reply::Say(result) => format!("said: {}", result.is_ok()),
-                Reply::AdoptHistory(result) => format!("adopted: {}", result.is_ok()),
+                Reply::AdoptLog(result) => format!("adopted: {}", result.is_ok()),
                 Reply::Forget(result) => format!("forgotten: {}", result.is_ok()),
                 Reply::Ledger(result) => format!("ledger {result:?}"),
                 Reply::Visible(everywhere) => format!("visible: {everywhere}"),
@@ -215,8 +215,8 @@ impl World {
             if let Some(broadcasts) = &mut self.broadcasts {
                 broadcasts.on_accepted(call, said.id);
             }
-            let checked = self.chronicle.on_said(number, *said, &self.hosts[number].disk.history());
-            self.require_of_history(checked);
+            let checked = self.chronicle.on_said(number, *said, &self.hosts[number].disk.log());
+            self.require_of_log(checked);
         }
         if let Reply::Write(Ok(written)) = &reply {
             self.check_written(number, written);
@@ -231,7 +231,7 @@ impl World {
 
     fn check_written(&mut self, number: usize, written: &Written) {
         // The second disk of an ordered write has its bytes, and gets the record later.
-        let is_pinned = written.version.writer.is_history() && written.copies <= 2;
+        let is_pinned = written.version.writer.is_log() && written.copies <= 2;
         if is_pinned {
             self.on_promised(written);
         }
@@ -254,8 +254,7 @@ impl World {
         }
         self.check_among_owners(number, &persist.members);
         self.watch_persist(number, &persist);
-        let is_recovering =
-            self.hosts[number].recoveries > 0 || persist.history.iter().any(|change| matches!(change, HistoryChange::Join(_)));
+        let is_recovering = self.hosts[number].recoveries > 0 || persist.log.iter().any(|change| matches!(change, LogChange::Join(_)));
         let cause = Cause { write: writing, is_recovering, applied: is_recovering.then(|| self.applied(number)).flatten() };
         for change in &persist.records {
             let host = &self.hosts[number];
@@ -326,7 +325,7 @@ impl World {
             Queued::Persist(persist) => persist,
             Queued::Row { .. } | Queued::File { .. } | Queued::Unlink(_) => return,
         };
-        self.watch_history(number, &persist.history);
+        self.watch_log(number, &persist.log);
         for change in &persist.records {
             self.checker.on_durable(number, change);
             // A durable record needs no shadow.
@@ -463,7 +462,7 @@ impl World {
             self.distort(to, layout);
         }
         self.report.copies += wire::said_in_request(&mut request.body).entries().len() as u64;
-        if let (Some(broadcasts), Request::History(call)) = (&mut self.broadcasts, &request.body) {
+        if let (Some(broadcasts), Request::Log(call)) = (&mut self.broadcasts, &request.body) {
             broadcasts.on_call(request.sender, self.hosts[to].id, call);
         }
         if let (Some(((caller, _), _)), Request::Rumors(rumors)) = (back, &request.body)
@@ -567,7 +566,7 @@ impl World {
                 }
             }
             self.report.copies += wire::said_in_answer(&mut answer.body).entries().len() as u64;
-            if let (Some(broadcasts), Answer::History(said)) = (&mut self.broadcasts, &answer.body) {
+            if let (Some(broadcasts), Answer::Log(said)) = (&mut self.broadcasts, &answer.body) {
                 broadcasts.on_answer(answer.sender, self.hosts[generation.0].id, said);
             }
         }
@@ -602,10 +601,10 @@ impl World {
             self.registry.members.insert(claim.id, claim.clone());
         }
         let may = self.registry.names && self.registry.founder.is_none();
-        if may && (join.body.may_found || join.body.history.is_some()) {
+        if may && (join.body.may_found || join.body.log.is_some()) {
             self.registry.founder = Some(claim.id);
         }
-        let founder = self.registry.founder == Some(claim.id) && join.body.history.is_none();
+        let founder = self.registry.founder == Some(claim.id) && join.body.log.is_none();
         let introduction = Introduction { members: self.registry.members.values().cloned().collect(), founder };
         self.report.joins.on_answer(if self.weighs() { wire::weight(&introduction) } else { 0 });
         if let Some(at) = self.network.carry(

@@ -107,7 +107,7 @@ impl World {
         if self.settings.owners {
             self.divide_by_dice(end);
         }
-        // Conditional writes need a history, which takes much of the time of a seed.
+        // Conditional writes need a log, which takes much of the time of a seed.
         if !self.careless && self.rng.random_ratio(1, 3) {
             self.founds(0);
         }

@@ -4,8 +4,8 @@
 //! considers alive.
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::history::outcome::RequestId;
 use gossip_cdn_protocol::io::Reply;
+use gossip_cdn_protocol::log::outcome::RequestId;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::{BlobId, Command, Input, Record};
 

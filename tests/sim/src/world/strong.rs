@@ -1,13 +1,13 @@
 //! Runs one randomized simulation of strong buckets: a short life of a small network, with tiny periods and tails.
 //!
 //! After the faults every node of the founder must write and list again. An operator helps only where a majority is
-//! lost or two histories stay apart ([`super::disasters`]).
+//! lost or two logs stay apart ([`super::disasters`]).
 
 use std::time::Duration;
 
 use gossip_cdn_protocol::Reply;
-use gossip_cdn_protocol::history::tail::Retention;
 use gossip_cdn_protocol::io::{WriteError, Written};
+use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -32,7 +32,7 @@ impl World {
         self.retention = retention;
     }
 
-    /// From now on hosts start without a bootstrap node that anybody has named, so they may found a history unasked.
+    /// From now on hosts start without a bootstrap node that anybody has named, so they may found a log unasked.
     pub fn stand_alone(&mut self) {
         self.is_standalone = true;
     }
@@ -121,7 +121,7 @@ impl World {
             return;
         }
         match self.rng.random_range(0..3) {
-            // The first request founds the history.
+            // The first request founds the log.
             0 if count <= 3 && self.invitation.is_none() => self.stand_alone(),
             1 => self.names_a_founder(),
             _ => self.founds(0),
@@ -142,7 +142,7 @@ impl World {
         }
         for _ in 0..if self.checker.is_subverted { 0 } else { OTHERS } {
             for event in [Event::Write, Event::Say] {
-                // A history that holds a message does not yield to another one.
+                // A log that holds a message does not yield to another one.
                 let at = self.rng.random_range(if self.plan.has(FaultKind::LoneNodes) { end - SECOND } else { begin }..end);
                 self.at(at, event);
             }
@@ -158,7 +158,7 @@ impl World {
         let mut waiting: Vec<usize> = self.hosts.iter().filter(|host| host.owner() == OwnerId::FOUNDER).map(|host| host.number).collect();
         let mut last = String::new();
         while let Some(&host) = waiting.last().filter(|_| self.now < end && self.failure().is_none()) {
-            match if self.is_divided() { Err("there are several histories".into()) } else { self.serve_once(host) } {
+            match if self.is_divided() { Err("there are several logs".into()) } else { self.serve_once(host) } {
                 Ok(()) => _ = waiting.pop(),
                 Err(why) => {
                     last = format!("n{host} does not serve after the faults: {why}");

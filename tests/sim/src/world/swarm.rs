@@ -146,7 +146,7 @@ impl World {
     }
 
     fn write_at(&mut self, host: usize) {
-        // A history that may fork decides nothing reliably.
+        // A log that may fork decides nothing reliably.
         let has_log = !(self.careless || self.settings.placement && !self.settings.strong && self.founders.is_empty());
         let blob = self.client.choose(&mut self.rng).filter(|blob| has_log || !blob.is_of_key());
         if blob.is_some_and(BlobId::is_of_key) && !self.has_bucket(host) {
@@ -454,7 +454,7 @@ impl World {
             }
             self.run_for(Duration::from_millis(500));
             if !self.settings.strong {
-                self.join_histories();
+                self.join_logs();
             }
         }
         if let Some(gap) = self.any_gap() {

@@ -104,14 +104,14 @@ impl World {
             }
             _ => {
                 self.watch_versions(clients, 3 * SECOND);
-                self.hold(host, Kind::History);
+                self.hold(host, Kind::Log);
                 for _ in 0..3 {
                     self.request(clients, until);
                     self.watch_versions(clients, SECOND / 10);
                     STRONG[0].keys.into_iter().for_each(|key| _ = self.ask((host + 1) % HOSTS, Command::MakeVisible(key)));
                 }
                 self.watch_versions(clients, SECOND / 2);
-                self.release(host, Kind::History);
+                self.release(host, Kind::Log);
             }
         }
     }

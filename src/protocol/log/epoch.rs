@@ -1,0 +1,112 @@
+//! Epochs: the successive configurations of voters (Paxos acceptors). A quorum is always counted within one epoch.
+//!
+//! 1. A quorum is a majority of all voters of the epoch, including dead ones. It does not depend on the failure
+//!    detector, so a network partition cannot cause split brain.
+//! 2. Consecutive epochs differ by one voter, so their quorums always intersect (single-server membership change:
+//!    Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 4.1).
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::ids::NodeId;
+use crate::planted::{Bug, is_planted};
+
+/// Most voters. All other nodes are learners, which deliver the same history.
+pub const MAX_VOTERS: usize = 7;
+
+/// The voters between two epoch changes.
+///
+/// The default is the epoch before a node belongs to a log. Nobody votes, so nothing is delivered.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Epoch {
+    /// 1 for the first, and one more with every change.
+    pub number: u64,
+    /// The voters; never empty in a log.
+    pub voters: BTreeSet<NodeId>,
+}
+
+impl Epoch {
+    /// The first epoch of a log.
+    pub fn founding(voters: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { number: 1, voters: voters.into_iter().collect() }
+    }
+
+    /// All voters except `me`.
+    pub fn others(&self, me: NodeId) -> Vec<NodeId> {
+        self.voters.iter().copied().filter(|voter| *voter != me).collect()
+    }
+
+    /// Whether that node is the only voter.
+    pub fn is_only(&self, node: NodeId) -> bool {
+        self.voters.len() == 1 && self.voters.contains(&node)
+    }
+
+    /// Whether `nodes` holds more than half of the voters; others in it do not count.
+    pub fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let learners = is_planted(Bug::LearnerCounted) && !self.voters.is_empty();
+        let counted = if learners { nodes.len() } else { self.voters.intersection(nodes).count() };
+        2 * counted > self.voters.len()
+    }
+
+    /// Whether `next` may follow this epoch.
+    pub fn may_become(&self, next: &Self) -> bool {
+        let changed = self.voters.symmetric_difference(&next.voters).count();
+        next.number == self.number + 1 && changed == 1 && (1..=MAX_VOTERS).contains(&next.voters.len())
+    }
+
+    /// The next epoch, with one more voter.
+    pub fn with(&self, voter: NodeId) -> Self {
+        Self { number: self.number + 1, voters: &self.voters | &BTreeSet::from([voter]) }
+    }
+
+    /// The next epoch, without that voter.
+    pub fn without(&self, voter: NodeId) -> Self {
+        Self { number: self.number + 1, voters: &self.voters - &BTreeSet::from([voter]) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::model::fixture::node;
+
+    fn epoch(voters: impl IntoIterator<Item = u8>) -> Epoch {
+        Epoch { number: 3, voters: voters.into_iter().map(node).collect() }
+    }
+
+    #[test]
+    fn the_dead_count_and_strangers_do_not() {
+        let epoch = epoch(1..=4);
+        assert!(!epoch.is_majority(&[1, 2].map(node).into()));
+        assert!(!epoch.is_majority(&[1, 2, 8, 9].map(node).into()));
+        assert!(epoch.is_majority(&[1, 2, 3].map(node).into()));
+    }
+
+    #[test]
+    fn one_voter_changes_at_a_time() {
+        let three = epoch(1..=3);
+        assert!(three.may_become(&three.with(node(4))) && three.may_become(&three.without(node(1))));
+        assert!(!three.may_become(&three.with(node(4)).without(node(1))));
+        assert!(!three.may_become(&three.with(node(1))), "no change");
+        assert!(!epoch([1]).may_become(&epoch([1]).without(node(1))), "somebody must vote");
+        assert!(!epoch(1..=7).may_become(&epoch(1..=7).with(node(8))));
+    }
+
+    proptest! {
+        #[test]
+        fn majorities_of_epochs_in_a_row_meet(voters in 1..=7_u8, removes in any::<bool>(), first in any::<u8>(), second in any::<u8>()) {
+            let before = epoch(0..voters);
+            let after = if removes && voters > 1 { before.without(node(0)) } else { before.with(node(100)) };
+            let some = |epoch: &Epoch, bits: u8| -> BTreeSet<NodeId> {
+                epoch.voters.iter().enumerate().filter(|(n, _)| bits >> n & 1 == 1).map(|(_, voter)| *voter).collect()
+            };
+            let (one, other) = (some(&before, first), some(&after, second));
+            if before.is_majority(&one) && after.is_majority(&other) {
+                prop_assert!(one.intersection(&other).next().is_some());
+            }
+        }
+    }
+}

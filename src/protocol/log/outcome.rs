@@ -1,0 +1,125 @@
+//! The entries that ordered writes leave in the log: what the coordinator decided about each request.
+//!
+//! A slot holds either messages or outcomes. Outcomes are not messages: they have no sequence numbers and no causal
+//! dependencies, clients never see them, and nodes delete them after a while ([`super::tail`]).
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::model::condition::Rejection;
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::record::version_size;
+use crate::model::version::{Version, VersionId};
+
+/// Most bytes of JSON that an outcome takes without its version. This is also about what it costs in memory.
+const FRAME: usize = 320;
+
+/// The name of a request for an ordered write. All attempts of one request have the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RequestId {
+    /// The blob to write.
+    pub blob: BlobId,
+    /// A hash of the client's name for the request and of its change, or else a random number.
+    pub name: Uuid,
+}
+
+/// The contents of a slot of ordered writes. It may be empty, to begin a period or to close an open slot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcomes {
+    /// The period of the slot. Periods count from 0, and each lasts for one or more slots.
+    pub period: u64,
+    /// The outcomes, in the order in which they take effect.
+    pub list: Vec<Outcome>,
+}
+
+/// What became of one request. A request that changes archived objects has a further outcome for each, with its GUID.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The request.
+    pub request: RequestId,
+    /// The node that has its client, and its bytes.
+    #[serde(rename = "sender")]
+    pub requester: NodeId,
+    /// The coordinator's decision.
+    pub verdict: Verdict,
+}
+
+/// The coordinator's decision about a request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// The request made a version.
+    Written {
+        /// The finished version, which every node merges.
+        version: Box<Version>,
+        /// Whether it replaced a payload.
+        replaced: bool,
+    },
+    /// Another outcome has the version of the request: that of an earlier attempt, or that of an archived object.
+    Repeated {
+        /// That version.
+        version: VersionId,
+        /// Whether it replaced a payload.
+        replaced: bool,
+    },
+    /// The request changed nothing. This is logged too, because a delayed copy of it could succeed otherwise.
+    Rejected(Rejection),
+}
+
+/// A durable promise to keep the bytes of a request until the log shows that no version will name them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pin {
+    /// The bytes.
+    pub hash: ContentHash,
+    /// The request. A store has one pin for each pair of hash and request.
+    pub request: RequestId,
+    /// The log that is to decide the request.
+    pub log: Uuid,
+    /// The period of the request.
+    pub period: u64,
+}
+
+/// A change of a store's pins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PinChange {
+    /// Adds or replaces a pin. The payload need not be here yet. While it is pinned, it is kept and never cache.
+    Add(Pin),
+    /// Removes a pin. The payload is collected unless a record or another pin names it.
+    Remove(ContentHash, RequestId),
+}
+
+impl Outcomes {
+    /// The versions that the slot makes, each with its outcome.
+    pub fn versions(&self) -> impl Iterator<Item = (&Outcome, &Version)> {
+        self.list.iter().filter_map(|outcome| Some((outcome, outcome.verdict.version()?)))
+    }
+
+    /// About how many bytes it takes in a call; never too few.
+    pub fn weight(&self) -> usize {
+        FRAME + self.list.iter().map(Outcome::weight).sum::<usize>()
+    }
+}
+
+impl Outcome {
+    /// About how many bytes it takes in a call; never too few.
+    pub fn weight(&self) -> usize {
+        FRAME + self.verdict.version().map_or(0, version_size)
+    }
+}
+
+impl Verdict {
+    /// The version that it makes.
+    pub fn version(&self) -> Option<&Version> {
+        if let Self::Written { version, .. } = self { Some(version) } else { None }
+    }
+
+    /// The verdict on a later attempt of the same request.
+    #[must_use]
+    pub fn repeated(&self) -> Self {
+        if let Self::Written { version, replaced } = self {
+            Self::Repeated { version: version.id(), replaced: *replaced }
+        } else {
+            self.clone()
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The on-disk encoding of a slot of ordered writes. Numbers in parentheses are sizes in bytes.
+//!
+//! ```text
+//! outcomes   period, count, then each outcome
+//! outcome    blob (16), name of the request (16), requester (16), kind of verdict (1), the fields of the verdict
+//! ```
+//!
+//! A version is encoded as in a record ([`crate::tables::encoding`]). The id of a version is its stamp (8) and its
+//! writer (16).
+
+use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
+use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
+use redb::Error;
+use uuid::Uuid;
+
+use super::damaged;
+use crate::tables::encoding::{Rest, write_number, write_version};
+
+const WRITTEN: u8 = 0;
+const REPEATED: u8 = 1;
+const UNEXPECTED_ABSENCE: u8 = 2;
+const UNEXPECTED_PAYLOAD: u8 = 3;
+const UNKNOWN: u8 = 4;
+const DELETED: u8 = 5;
+const NO_SUCH_VERSION: u8 = 6;
+const EXISTS: u8 = 7;
+const NO_BUCKET: u8 = 8;
+const BUCKET_NOT_EMPTY: u8 = 9;
+const NO_ROOM: u8 = 10;
+const STAMPS_EXHAUSTED: u8 = 11;
+const CLOCK_TOO_LONG: u8 = 12;
+const LOCKED: u8 = 13;
+const ARCHIVED: u8 = 14;
+const METADATA_TOO_LARGE: u8 = 15;
+const GUEST_COORDINATES: u8 = 16;
+
+pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
+    write_number(bytes, outcomes.period);
+    write_number(bytes, outcomes.list.len() as u64);
+    for Outcome { request, requester, verdict } in &outcomes.list {
+        [request.blob.0, request.name, requester.0].iter().for_each(|id| bytes.extend_from_slice(id.as_bytes()));
+        match verdict {
+            Verdict::Written { version, replaced } => {
+                bytes.extend([WRITTEN, u8::from(*replaced)]);
+                write_version(bytes, version);
+            }
+            Verdict::Repeated { version, replaced } => write_version_id(bytes, &[REPEATED, u8::from(*replaced)], *version),
+            Verdict::Rejected(rejection) => write_rejection(bytes, *rejection),
+        }
+    }
+}
+
+fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
+    match rejection {
+        Rejection::Unexpected(None) => bytes.push(UNEXPECTED_ABSENCE),
+        Rejection::Unexpected(Some(hash)) => bytes.extend([UNEXPECTED_PAYLOAD].into_iter().chain(hash.0)),
+        Rejection::Unknown => bytes.push(UNKNOWN),
+        Rejection::Deleted(version) => write_version_id(bytes, &[DELETED], version),
+        Rejection::NoSuchVersion => bytes.push(NO_SUCH_VERSION),
+        Rejection::Exists => bytes.push(EXISTS),
+        Rejection::NoBucket => bytes.push(NO_BUCKET),
+        Rejection::BucketNotEmpty => bytes.push(BUCKET_NOT_EMPTY),
+        Rejection::NoRoom => bytes.push(NO_ROOM),
+        Rejection::StampsExhausted => bytes.push(STAMPS_EXHAUSTED),
+        Rejection::ClockTooLong => bytes.push(CLOCK_TOO_LONG),
+        Rejection::Locked => bytes.push(LOCKED),
+        Rejection::Archived => bytes.push(ARCHIVED),
+        Rejection::MetadataTooLarge => bytes.push(METADATA_TOO_LARGE),
+        Rejection::GuestCoordinates => bytes.push(GUEST_COORDINATES),
+    }
+}
+
+fn write_version_id(bytes: &mut Vec<u8>, head: &[u8], id: VersionId) {
+    bytes.extend_from_slice(head);
+    bytes.extend_from_slice(&id.stamp.0.to_be_bytes());
+    bytes.extend_from_slice(id.writer.0.as_bytes());
+}
+
+pub(super) fn read(rest: &mut Rest<'_>) -> Result<Outcomes, Error> {
+    let period = rest.number()?;
+    let list = (0..rest.number()?).map(|_| {
+        let request = RequestId { blob: BlobId(Uuid::from_bytes(rest.array()?)), name: Uuid::from_bytes(rest.array()?) };
+        Ok(Outcome { request, requester: rest.node()?, verdict: read_verdict(rest)? })
+    });
+    Ok(Outcomes { period, list: list.collect::<Result<_, Error>>()? })
+}
+
+fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
+    let [kind] = rest.array()?;
+    Ok(Verdict::Rejected(match kind {
+        WRITTEN => return Ok(Verdict::Written { replaced: rest.array()? != [0], version: Box::new(rest.version()?) }),
+        REPEATED => return Ok(Verdict::Repeated { replaced: rest.array()? != [0], version: read_version_id(rest)? }),
+        UNEXPECTED_ABSENCE => Rejection::Unexpected(None),
+        UNEXPECTED_PAYLOAD => Rejection::Unexpected(Some(ContentHash(rest.array()?))),
+        UNKNOWN => Rejection::Unknown,
+        DELETED => Rejection::Deleted(read_version_id(rest)?),
+        NO_SUCH_VERSION => Rejection::NoSuchVersion,
+        EXISTS => Rejection::Exists,
+        NO_BUCKET => Rejection::NoBucket,
+        BUCKET_NOT_EMPTY => Rejection::BucketNotEmpty,
+        NO_ROOM => Rejection::NoRoom,
+        STAMPS_EXHAUSTED => Rejection::StampsExhausted,
+        CLOCK_TOO_LONG => Rejection::ClockTooLong,
+        LOCKED => Rejection::Locked,
+        ARCHIVED => Rejection::Archived,
+        METADATA_TOO_LARGE => Rejection::MetadataTooLarge,
+        GUEST_COORDINATES => Rejection::GuestCoordinates,
+        _ => return Err(damaged("a log slot contains an outcome of an unknown type")),
+    }))
+}
+
+fn read_version_id(rest: &mut Rest<'_>) -> Result<VersionId, Error> {
+    Ok(VersionId { stamp: rest.stamp()?, writer: rest.node()? })
+}
