@@ -63,14 +63,14 @@ impl<'a> FilePages<'a> {
 /// Asks for a fresh count. If the answer has `counting` set, the count has found files without a copy before its end,
 /// or has taken too long.
 pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthResponse, CommandError> {
-    let (began, mut has_told) = (Instant::now(), false);
+    let (began, mut has_announced) = (Instant::now(), false);
     let mut health: HealthResponse = client.json("/-/health?fresh").await?;
     while health.counting && began.elapsed() < MAX_WAIT {
         if began.elapsed() >= BRIEF_WAIT {
             if health.partial && health.files.is_some_and(|files| files.lost + files.unavailable > 0) {
                 break;
             }
-            if !std::mem::replace(&mut has_told, true) {
+            if !std::mem::replace(&mut has_announced, true) {
                 screen.note("waiting for the node to count the copies of all files");
             }
         }

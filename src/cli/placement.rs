@@ -18,7 +18,7 @@ use super::{Connection, Outcome};
 /// How often to ask the node for its progress.
 const ASK: Duration = Duration::from_millis(500);
 /// After so many questions the progress is printed.
-const TOLD_EVERY: u32 = 10;
+const REPORT_EVERY: u32 = 10;
 
 /// Arguments of `settings`.
 #[derive(Debug, Args)]
@@ -78,15 +78,15 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
         return Ok(Tally::default());
     }
     let mut asked = 0;
-    let mut told = shown.kept;
+    let mut last_kept = shown.kept;
     while shown.kept > 0 {
         if let Some(why) = obstacle(&shown) {
             return Err(CommandError::Failed(format!("the drain cannot finish: {why}")));
         }
         asked += 1;
-        if asked % TOLD_EVERY == 0 {
+        if asked % REPORT_EVERY == 0 {
             let kept = shown.kept;
-            let why = if std::mem::replace(&mut told, kept) == kept { delays(&shown) } else { String::new() };
+            let why = if std::mem::replace(&mut last_kept, kept) == kept { delays(&shown) } else { String::new() };
             screen.note(&format!("{} ({}) left to move{why}", counted(kept, "file"), bytes(shown.kept_bytes)));
         }
         tokio::time::sleep(ASK).await;

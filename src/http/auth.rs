@@ -169,7 +169,7 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
 fn correct_etag(request: &HttpRequest, headers: &mut HeaderMap) {
     let blob = KeyPath::of(request).map(|path| path.id()).or_else(|_| BlobId::of(request));
     if let Some(found) = blob.ok().and_then(|blob| service_of(request).ok()?.find_live(blob).ok()?)
-        && headers.get(header::ETAG).is_some_and(|told| *told == entity_tag(&found.payload.hash))
+        && headers.get(header::ETAG).is_some_and(|tag| *tag == entity_tag(&found.payload.hash))
         && let Ok(tag) = HeaderValue::try_from(etag_of(&found.payload))
     {
         headers.insert(header::ETAG, tag);

@@ -189,7 +189,7 @@ bugs! {
     /// A request shares a fetch that began before a purge of its URL.
     PurgedFetchJoined = "purged-fetch-joined",
     /// A home answers a node that knows more purges.
-    HomeNotTold = "home-not-told",
+    HomeNotNotified = "home-not-notified",
     /// A node that has missed purges keeps its cache.
     PurgeGapIgnored = "purge-gap-ignored",
 }

@@ -145,7 +145,7 @@ impl Purges {
 
     /// Whether this node must exchange purges before it answers a node with that fingerprint (rule 3).
     pub fn may_be_behind(&self, fingerprint: u64) -> bool {
-        !is_planted(Bug::HomeNotTold) && fingerprint != self.fingerprint()
+        !is_planted(Bug::HomeNotNotified) && fingerprint != self.fingerprint()
     }
 
     /// The next purges of `author`, for [`Self::take`]; at most [`WINDOW`]. `now` is the time in any unit. It keeps the

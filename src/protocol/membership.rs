@@ -92,12 +92,12 @@ struct Peer {
     is_silent: bool,
     suspicion: Option<Suspected>,
     /// When it was last told that it is believed dead, left or forgotten.
-    told: Option<Instant>,
+    notified: Option<Instant>,
 }
 
 impl Peer {
     fn new(member: Member, hash: u64) -> Self {
-        Self { member, hash, last_heard: None, address_taken: false, is_silent: false, suspicion: None, told: None }
+        Self { member, hash, last_heard: None, address_taken: false, is_silent: false, suspicion: None, notified: None }
     }
 }
 
@@ -433,10 +433,10 @@ impl Membership {
                 Heard::Recovered(Some(suspicion).filter(|_| same_generation))
             }
             MemberState::Dead | MemberState::Left | MemberState::Forgotten => {
-                let told = peer.told.is_some_and(|at| now.since(at) < NOTICE_INTERVAL);
-                let mistaken = same_generation && !told;
+                let notified = peer.notified.is_some_and(|at| now.since(at) < NOTICE_INTERVAL);
+                let mistaken = same_generation && !notified;
                 if mistaken {
-                    peer.told = Some(now);
+                    peer.notified = Some(now);
                 }
                 if state != MemberState::Forgotten {
                     self.absent.enter(id, Some(now), now);
@@ -776,10 +776,10 @@ mod tests {
     fn what_changed_in_the_last_minute_is_told_and_everything_where_that_does_not_do() {
         let other = member(2, 1, MemberState::Alive);
         let mut list = knowing(vec![other.clone()]);
-        let told = |list: &mut Membership, second: u64| list.recent_changes(Instant(second * SECOND)).len();
-        assert_eq!(told(&mut list, 0), 1, "itself; what is known from earlier is no news");
+        let notified = |list: &mut Membership, second: u64| list.recent_changes(Instant(second * SECOND)).len();
+        assert_eq!(notified(&mut list, 0), 1, "itself; what is known from earlier is no news");
         list.merge(vec![member(3, 1, MemberState::Alive)], Instant(10 * SECOND));
-        assert_eq!((told(&mut list, 70), told(&mut list, 71)), (2, 1));
+        assert_eq!((notified(&mut list, 70), notified(&mut list, 71)), (2, 1));
         let (now, own) = (Instant(80 * SECOND), list.fingerprint());
         assert!(list.on_differed(now), "it has had nobody's whole list yet");
         list.on_complete();

@@ -521,8 +521,8 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
-    fn end(&mut self, error: StoreError, told: Output, out: &mut Outbox) {
-        let is_key_taken = matches!(told, Output::IdentityTaken(_));
+    fn end(&mut self, error: StoreError, last_output: Output, out: &mut Outbox) {
+        let is_key_taken = matches!(last_output, Output::IdentityTaken(_));
         self.log_clients.stop(&error, is_key_taken, out);
         self.stop_writes(&if is_key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) }, out);
         for (persist_id, after) in std::mem::take(&mut self.after) {
@@ -541,7 +541,7 @@ impl<S: Store> Node<S> {
         for (call, search) in std::mem::take(&mut self.searches) {
             out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
         }
-        out.push(told);
+        out.push(last_output);
         self.stopped = Some(error);
     }
 

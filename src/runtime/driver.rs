@@ -91,8 +91,8 @@ impl Driver {
         let Inbox { messages, changes, outlets } = inbox;
         let core = Core::new(build()?, clock, &store, changes, outlets);
         let committed = Arc::new(Notify::new());
-        let told = Arc::clone(&committed);
-        store.on_commit(move || told.notify_one());
+        let notifier = Arc::clone(&committed);
+        store.on_commit(move || notifier.notify_one());
         let (actions, time_limit) = (FuturesUnordered::new(), Backoff::default());
         let registrations = Registrations::default();
         Ok(Self { core, messages, build, store, committed, peers, transfers, registrations, lan, actions, room: None, time_limit })

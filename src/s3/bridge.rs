@@ -62,7 +62,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         key: OnceCell::new(),
         missing_source: OnceCell::new(),
         form: OnceCell::new(),
-        told: RefCell::default(),
+        answer_headers: RefCell::default(),
         access_key: OnceCell::new(),
         plain_sender: OnceCell::new(),
         principal: RefCell::default(),

@@ -123,8 +123,8 @@ impl Call {
             Some(CopySource::Bucket { bucket, key, version_id }) => (Some(&**bucket), Some(&**key), version_id.as_deref()),
             _ => (self.bucket_name.get().map(String::as_str), self.key.get().map(String::as_str), self.parameter("versionId")),
         };
-        let told = self.told.borrow();
-        let size = told.iter().find_map(|(name, range)| range.strip_prefix("bytes */").filter(|_| *name == "content-range"));
+        let answer_headers = self.answer_headers.borrow();
+        let size = answer_headers.iter().find_map(|(name, range)| range.strip_prefix("bytes */").filter(|_| *name == "content-range"));
         let (time, condition) = (
             rfc3339(self.now()),
             ["If-Match", "If-None-Match", "If-Unmodified-Since"].into_iter().find(|name| self.header(name).is_some()),

@@ -11,7 +11,7 @@ use super::Call;
 /// Adds the headers that every answer has.
 pub(super) fn finish(call: &Call, answer: &mut HttpResponseBuilder, media_type: &str) {
     protect(call, answer, media_type);
-    for (name, value) in call.told.borrow().iter() {
+    for (name, value) in call.answer_headers.borrow().iter() {
         answer.insert_header((*name, value.as_str()));
     }
     answer.insert_header(("x-amz-request-id", request::id_of(&call.request)));

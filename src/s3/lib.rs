@@ -121,7 +121,7 @@ struct Call {
     /// The fields of a POST form, which take the place of the request's headers.
     form: OnceCell<HeaderMap>,
     /// Further headers of the answer.
-    told: RefCell<Vec<(&'static str, String)>>,
+    answer_headers: RefCell<Vec<(&'static str, String)>>,
     /// An answer that replaces that of `s3s`.
     answer: Cell<Option<HttpResponse>>,
 }
@@ -222,7 +222,7 @@ impl Call {
 
     /// Adds a header to the answer, even if that is an error. It replaces an earlier one of that name.
     fn set_header(&self, name: &'static str, value: impl Display) {
-        self.told.borrow_mut().push((name, value.to_string()));
+        self.answer_headers.borrow_mut().push((name, value.to_string()));
     }
 
     /// A header of the request, if it is text.

@@ -215,7 +215,7 @@ mod tests {
     async fn a_reader_hears_what_is_told_from_then_on() {
         let (feed, streams) = (Feed::default(), Streams::default());
         feed.announce(1);
-        let response = streams.open(feed.listen(|told| Some(number(told))));
+        let response = streams.open(feed.listen(|announced| Some(number(announced))));
         feed.announce(2);
         feed.announce(3);
         drop(feed);
@@ -225,11 +225,11 @@ mod tests {
     #[actix_web::test]
     async fn a_reader_that_falls_behind_is_dropped_with_a_reason_and_holds_up_nobody() {
         let feed = Feed::default();
-        let (streams, mut quick) = (Streams::default(), feed.listen(|told| Some(number(told))));
-        let slow = streams.open(feed.listen(|told| Some(number(told))));
-        for told in 0..AHEAD + 7 {
-            feed.announce(told);
-            assert_eq!(quick.next().await, Next::Event(number(&told)));
+        let (streams, mut quick) = (Streams::default(), feed.listen(|announced| Some(number(announced))));
+        let slow = streams.open(feed.listen(|announced| Some(number(announced))));
+        for announced in 0..AHEAD + 7 {
+            feed.announce(announced);
+            assert_eq!(quick.next().await, Next::Event(number(&announced)));
         }
         let read = text(slow).await;
         assert!(read.contains("event: dropped\ndata: The client was too slow and missed 7 events"), "{read}");
@@ -239,10 +239,10 @@ mod tests {
     #[actix_web::test]
     async fn every_stream_ends_with_its_server() {
         let (feed, streams) = (Feed::<usize>::default(), Streams::default());
-        let open = streams.open(feed.listen(|told| Some(number(told))));
+        let open = streams.open(feed.listen(|announced| Some(number(announced))));
         streams.end();
         assert_eq!(text(open).await, ":\n\n");
-        assert_eq!(text(streams.open(feed.listen(|told| Some(number(told))))).await, ":\n\n", "and one that comes late");
+        assert_eq!(text(streams.open(feed.listen(|announced| Some(number(announced))))).await, ":\n\n", "and one that comes late");
     }
 
     #[actix_web::test]

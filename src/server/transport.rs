@@ -39,8 +39,8 @@ impl Transport {
 pub fn is_https(request: &HttpRequest) -> bool {
     let client = crate::request::sender_of(request).address;
     let is_proxied = request.peer_addr().is_some_and(|peer| peer.ip().to_canonical() != client.to_canonical());
-    let told = request.headers().get("x-forwarded-proto").filter(|_| is_proxied);
-    told.map_or(request.conn_data::<Encrypted>().is_some(), |scheme| scheme == "https")
+    let forwarded = request.headers().get("x-forwarded-proto").filter(|_| is_proxied);
+    forwarded.map_or(request.conn_data::<Encrypted>().is_some(), |scheme| scheme == "https")
 }
 
 /// Notes whether a new connection is encrypted, and whether it comes from this machine.

@@ -55,10 +55,10 @@ impl Head {
         }
         let directives = Directives::of_response(&headers);
         let made = date(&headers, header::DATE).unwrap_or(received);
-        let told_age = joined(&headers, header::AGE).and_then(|list| seconds(items(&list).next()?)).unwrap_or(0);
+        let stated_age = joined(&headers, header::AGE).and_then(|list| seconds(items(&list).next()?)).unwrap_or(0);
         // A date has whole seconds, so the response may be a second younger than it looks.
         let apparent_age = received.0.saturating_sub(made.0 + 999);
-        let initial_age = apparent_age.max(told_age * 1000 + received.0.saturating_sub(sent.0));
+        let initial_age = apparent_age.max(stated_age * 1000 + received.0.saturating_sub(sent.0));
         let lifetime = lifetime(status, &headers, &directives, context, made);
         let lifetime = lifetime.map(|lifetime| if directives.no_cache { 0 } else { lifetime });
         Self { status, headers, context, sent, received, directives, lifetime, initial_age }

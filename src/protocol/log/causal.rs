@@ -51,14 +51,14 @@ const MAX_NAMES: usize = 1024;
 /// A name is forgotten if its message does not come for this long. Nodes that have the message retransmit it, and a
 /// delivered message is found when logs are compared.
 const NAME_KEPT: Duration = Duration::from_secs(10);
-/// Most messages, and most names of each kind, in one [`Tell`].
-pub const MAX_TOLD: usize = 512;
-/// Messages are added to a [`Tell`] until they take about this many bytes in the call.
-pub const TOLD_BUDGET: usize = 1 << 20;
+/// Most messages, and most names of each kind, in one [`CausalReport`].
+pub const MAX_REPORTED: usize = 512;
+/// Messages are added to a [`CausalReport`] until they take about this many bytes in the call.
+pub const REPORT_BUDGET: usize = 1 << 20;
 
-/// What a node tells another one about causal messages.
+/// What a node reports to another one about causal messages.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Tell {
+pub struct CausalReport {
     /// The number of the epoch that the reporting node is in.
     pub epoch: u64,
     /// Messages that it has on disk.
@@ -75,7 +75,7 @@ pub struct Tell {
     pub lacks: Vec<MessageId>,
 }
 
-/// Which nodes to send a [`Tell`] to.
+/// Which nodes to send a [`CausalReport`] to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Whom {
     /// That node.
@@ -98,7 +98,7 @@ pub enum CausalEffect {
     /// A client's message is durable.
     Accepted(MessageId),
     /// Send this.
-    Tell(Whom, Tell),
+    Send(Whom, CausalReport),
 }
 
 /// What the channel remembers on disk.
@@ -132,12 +132,12 @@ struct PendingMessage {
     /// While only its name is known: the node that told the name last, and when this node first heard it.
     known_to: Option<(NodeId, Instant)>,
     /// When this node last sent it or asked for it; `None` if it has to do so at once.
-    told: Option<Instant>,
+    sent_at: Option<Instant>,
 }
 
 impl PendingMessage {
     fn is_due(&self, now: Instant) -> bool {
-        self.told.is_none_or(|told| now.since(told) >= RETRANSMISSION)
+        self.sent_at.is_none_or(|sent_at| now.since(sent_at) >= RETRANSMISSION)
     }
 }
 
@@ -213,7 +213,7 @@ impl Causal {
     pub fn speak(&mut self, now: Instant, out: &mut Vec<CausalEffect>) {
         if std::mem::take(&mut self.silent) {
             let own = self.pending.iter_mut().filter(|(id, _)| id.sender == self.me);
-            own.for_each(|(_, pending)| pending.told = None);
+            own.for_each(|(_, pending)| pending.sent_at = None);
             self.retransmit(now, out);
             self.try_deliver(out);
         }
@@ -337,13 +337,13 @@ impl Causal {
         self.unname(id);
         self.bytes += self.weight(&message);
         let pending = self.pending.entry(id).or_default();
-        (pending.message, pending.known_to, pending.told) = (Some(message.clone()), None, Some(now));
+        (pending.message, pending.known_to, pending.sent_at) = (Some(message.clone()), None, Some(now));
         self.retransmit_at.get_or_insert(now + LOOKING);
         self.disk.push_back(AfterCausal::Stored(id));
         out.push(CausalEffect::Store(message));
         if is_planted(Bug::HeldEarly) {
-            let tell = Tell { epoch: self.epoch().number, holds: vec![id], ..Tell::default() };
-            out.extend(self.epoch().others(self.me).into_iter().map(|voter| CausalEffect::Tell(Whom::Node(voter), tell.clone())));
+            let report = CausalReport { epoch: self.epoch().number, holds: vec![id], ..CausalReport::default() };
+            out.extend(self.epoch().others(self.me).into_iter().map(|voter| CausalEffect::Send(Whom::Node(voter), report.clone())));
         }
     }
 
@@ -353,7 +353,10 @@ impl Causal {
             Some(AfterCausal::Stored(id)) => self.on_stored(id, out),
             // In a large network learners do not get the acknowledgements, so the voters tell them of the delivery.
             Some(AfterCausal::Delivered(id)) if self.epoch().voters.contains(&self.me) => {
-                out.push(CausalEffect::Tell(Whom::Rumor, Tell { epoch: self.epoch().number, delivered: vec![id], ..Tell::default() }));
+                out.push(CausalEffect::Send(
+                    Whom::Rumor,
+                    CausalReport { epoch: self.epoch().number, delivered: vec![id], ..CausalReport::default() },
+                ));
             }
             Some(AfterCausal::Delivered(_)) | None => {}
         }
@@ -377,18 +380,18 @@ impl Causal {
             return;
         }
         let voter = self.epoch().voters.contains(&self.me);
-        let whole = Tell { epoch, messages: vec![message.clone()], ..Tell::default() };
-        out.push(CausalEffect::Tell(Whom::Rumor, whole.clone()));
+        let whole = CausalReport { epoch, messages: vec![message.clone()], ..CausalReport::default() };
+        out.push(CausalEffect::Send(Whom::Rumor, whole.clone()));
         if voter {
-            out.push(CausalEffect::Tell(Whom::Learners, whole.clone()));
+            out.push(CausalEffect::Send(Whom::Learners, whole.clone()));
             if !own && !self.epoch().voters.contains(&id.sender) {
-                out.push(CausalEffect::Tell(Whom::Node(id.sender), Tell { epoch, holds: vec![id], ..Tell::default() }));
+                out.push(CausalEffect::Send(Whom::Node(id.sender), CausalReport { epoch, holds: vec![id], ..CausalReport::default() }));
             }
         }
         for to in self.epoch().others(self.me) {
-            let tell = if own { whole.clone() } else { Tell { epoch, holds: vec![id], ..Tell::default() } };
+            let report = if own { whole.clone() } else { CausalReport { epoch, holds: vec![id], ..CausalReport::default() } };
             if own || voter {
-                out.push(CausalEffect::Tell(Whom::Node(to), tell));
+                out.push(CausalEffect::Send(Whom::Node(to), report));
             }
         }
         self.count(id, self.me, epoch);
@@ -404,9 +407,9 @@ impl Causal {
     }
 
     /// Another node told this one something about causal messages.
-    pub fn on_tell(&mut self, now: Instant, from: NodeId, tell: Tell, out: &mut Vec<CausalEffect>) {
-        let Tell { epoch, messages, holds, delivered, lacks } = tell;
-        let mut answer = Tell { epoch: self.epoch().number, ..Tell::default() };
+    pub fn on_report(&mut self, now: Instant, from: NodeId, report: CausalReport, out: &mut Vec<CausalEffect>) {
+        let CausalReport { epoch, messages, holds, delivered, lacks } = report;
+        let mut answer = CausalReport { epoch: self.epoch().number, ..CausalReport::default() };
         for message in messages {
             let id = message.id;
             if self.is_delivered(id) {
@@ -435,8 +438,8 @@ impl Causal {
             let held = self.pending.get(&id).filter(|pending| pending.durable && !self.is_withheld(id));
             answer.messages.extend(held.and_then(|pending| pending.message.clone()));
         }
-        if answer != (Tell { epoch: answer.epoch, ..Tell::default() }) {
-            out.push(CausalEffect::Tell(Whom::Node(from), answer));
+        if answer != (CausalReport { epoch: answer.epoch, ..CausalReport::default() }) {
+            out.push(CausalEffect::Send(Whom::Node(from), answer));
         }
         self.try_deliver(out);
     }
@@ -445,7 +448,7 @@ impl Causal {
     ///
     /// A node accepts a message only after it has accepted all dependencies of that message. So every pending message
     /// can be delivered, and a peer cannot fill the node's buffer with messages whose dependencies never arrive.
-    fn take(&mut self, now: Instant, (message, from, epoch): early::Told, out: &mut Vec<CausalEffect>) {
+    fn take(&mut self, now: Instant, (message, from, epoch): early::Arrival, out: &mut Vec<CausalEffect>) {
         let slot = Before::Slot(message.frontier.slot);
         if let Some(lacks) = self.lacks(&message).or(Some(slot).filter(|slot| !self.is_here(*slot))) {
             return self.early.keep((message, from, epoch), lacks);
@@ -463,8 +466,8 @@ impl Causal {
             let mut early = std::mem::take(&mut self.early);
             let next = early.take(|before| self.is_here(before));
             self.early = early;
-            let Some(told) = next else { return };
-            self.take(now, told, out);
+            let Some(arrival) = next else { return };
+            self.take(now, arrival, out);
         }
     }
 
@@ -504,7 +507,7 @@ impl Causal {
     }
 
     /// This node heard a name without its message, and asks for the message.
-    fn hear_of(&mut self, now: Instant, id: MessageId, from: NodeId, answer: &mut Tell) {
+    fn hear_of(&mut self, now: Instant, id: MessageId, from: NodeId, answer: &mut CausalReport) {
         let is_new = !self.pending.contains_key(&id);
         if is_new && self.names >= MAX_NAMES {
             return;
@@ -513,7 +516,7 @@ impl Causal {
         let pending = self.pending.entry(id).or_default();
         if pending.message.is_none() {
             let since = pending.known_to.map_or(now, |(_, since)| since);
-            (pending.known_to, pending.told) = (Some((from, since)), Some(now));
+            (pending.known_to, pending.sent_at) = (Some((from, since)), Some(now));
             answer.lacks.push(id);
             self.retransmit_at.get_or_insert(now + LOOKING);
         }
@@ -533,7 +536,7 @@ impl Causal {
         }
     }
 
-    fn on_mark(&mut self, now: Instant, id: MessageId, from: NodeId, answer: &mut Tell, out: &mut Vec<CausalEffect>) {
+    fn on_mark(&mut self, now: Instant, id: MessageId, from: NodeId, answer: &mut CausalReport, out: &mut Vec<CausalEffect>) {
         if self.is_delivered(id) {
             return;
         }
@@ -541,7 +544,7 @@ impl Causal {
         let epoch = self.epoch().number;
         let Some(pending) = self.pending.get_mut(&id).filter(|pending| !pending.marked) else { return };
         pending.marked = true;
-        out.push(CausalEffect::Tell(Whom::Rumor, Tell { epoch, delivered: vec![id], ..Tell::default() }));
+        out.push(CausalEffect::Send(Whom::Rumor, CausalReport { epoch, delivered: vec![id], ..CausalReport::default() }));
     }
 
     /// Delivers messages until no more can be delivered.
@@ -597,8 +600,8 @@ impl Causal {
     fn may_deliver<'a>(&self, pending: &'a PendingMessage) -> Option<&'a Message> {
         let everywhere = pending.marked || self.has_majority(pending) || is_planted(Bug::DeliveredWithoutMajority);
         let ready = |message: &&Message| self.has(&message.frontier) || is_planted(Bug::DependencySkipped);
-        let told = |message: &&Message| pending.marked || !self.is_withheld(message.id);
-        pending.message.as_ref().filter(|_| everywhere).filter(ready).filter(told)
+        let is_published = |message: &&Message| pending.marked || !self.is_withheld(message.id);
+        pending.message.as_ref().filter(|_| everywhere).filter(ready).filter(is_published)
     }
 
     /// Whether a majority of one epoch's voters acknowledged it in that epoch.
@@ -619,7 +622,7 @@ impl Causal {
         self.epochs.insert(number, epoch);
         let held: Vec<MessageId> = self.kept().collect();
         held.iter().for_each(|id| self.count(*id, self.me, number));
-        self.pending.values_mut().for_each(|pending| pending.told = None);
+        self.pending.values_mut().for_each(|pending| pending.sent_at = None);
         self.retransmit(now, out);
         self.try_deliver(out);
         self.let_epochs_go();

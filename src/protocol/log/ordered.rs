@@ -450,9 +450,9 @@ impl Ordered {
         let waits = self.wants() && self.coordinator.is_none();
         let ballot = self.ballot_at.or(Some(self.heard)).filter(|_| waits && self.may_start());
         let hand_over = self.hand_over_at.filter(|_| waits && !self.waiting.is_empty());
-        let untold = self.coordinator.as_ref().and_then(|coordinator| coordinator.untold).map(|(_, until)| until);
+        let unannounced = self.coordinator.as_ref().and_then(|coordinator| coordinator.unannounced).map(|(_, until)| until);
         let again = self.coordinator.as_ref().and_then(|coordinator| coordinator.lagging.values().min().copied());
-        [busy, untold, again, ballot, hand_over, self.participates_until, self.forwarded.deadline()].into_iter().flatten().min()
+        [busy, unannounced, again, ballot, hand_over, self.participates_until, self.forwarded.deadline()].into_iter().flatten().min()
     }
 
     /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this
@@ -472,7 +472,7 @@ impl Ordered {
         if self.coordinator.as_ref().is_some_and(|coordinator| coordinator.phase != Phase::Steady && coordinator.until <= now) {
             self.roll_back(now, out);
         }
-        if self.coordinator.as_ref().and_then(|coordinator| coordinator.untold).is_some_and(|(_, until)| until <= now) {
+        if self.coordinator.as_ref().and_then(|coordinator| coordinator.unannounced).is_some_and(|(_, until)| until <= now) {
             self.send_commit(out);
         }
         self.ask_lagging_again(now, out);

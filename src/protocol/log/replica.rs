@@ -72,7 +72,7 @@ pub const FAN_OUT: usize = 4;
 /// If there are at most this many other nodes, a voter itself tells all of them what it has. If there are more, they
 /// hear it as a rumor. With seven voters, each node then gets as many calls as with a rumor of the message and one of
 /// its delivery.
-pub const TOLD_DIRECTLY: usize = 32;
+pub const MAX_NOTIFIED: usize = 32;
 /// How many members besides the voters a node asks how far they are when it synchronises.
 const ASKED_BESIDE: usize = 4;
 /// A sender that sent nothing for this long is compared only when all senders are.
@@ -432,7 +432,7 @@ impl Replica {
     }
 
     /// Whether other nodes may already know an ordered message of this node, durable or not.
-    pub fn is_told(&self, id: MessageId) -> bool {
+    pub fn is_published(&self, id: MessageId) -> bool {
         id.channel == Channel::Ordered && (self.ordered.known(id).is_some() || self.ordered.is_ordered(id))
     }
 
@@ -578,7 +578,7 @@ impl Replica {
         self.end_silence(world, out);
         if self.founding.is_some() {
             for (node, news) in self.send_queue.due() {
-                self.ask(node, Ask::Tell(news), LogPurpose::News, out);
+                self.ask(node, Ask::News(news), LogPurpose::News, out);
             }
         }
     }

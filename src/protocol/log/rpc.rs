@@ -12,7 +12,7 @@ pub(crate) use parts::validate_accepted;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::log::causal::Tell;
+use crate::log::causal::CausalReport;
 use crate::log::chain::Link;
 use crate::log::disk::Founding;
 use crate::log::message::{Message, MessageId};
@@ -40,8 +40,9 @@ pub struct LogCall {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ask {
-    /// News of causal messages, and slots decided lately. Answered by [`LogAnswer::Told`].
-    Tell(News),
+    /// News of causal messages, and slots decided lately. Answered by [`LogAnswer::Report`].
+    #[serde(rename = "tell")]
+    News(News),
     /// A coordinator's step. Answered by [`LogAnswer::Vote`].
     Step(Step),
     /// Ordered messages for the coordinator. Answered by [`LogAnswer::Taken`].
@@ -65,7 +66,8 @@ pub enum Ask {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct News {
     /// News of causal messages.
-    pub tell: Tell,
+    #[serde(rename = "tell")]
+    pub report: CausalReport,
     /// Decided slots, sent as rumors.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub slots: BTreeMap<u64, Batch>,
@@ -159,7 +161,8 @@ pub struct Holdings {
 #[serde(rename_all = "kebab-case")]
 pub enum LogAnswer {
     /// The answering node's own news of causal messages.
-    Told(Tell),
+    #[serde(rename = "told")]
+    Report(CausalReport),
     /// A voter's answer to a coordinator's step.
     Vote(Vote),
     /// The same, from a voter whose disk is at its reserve.
@@ -227,7 +230,7 @@ impl Ask {
     pub fn only_reads(&self) -> bool {
         match self {
             Self::Versions(_) | Self::UpdateMe(_) | Self::Seal(_) | Self::Promote(_) | Self::Link(_) => true,
-            Self::Tell(_) | Self::Step(_) | Self::HandOver(_) => false,
+            Self::News(_) | Self::Step(_) | Self::HandOver(_) => false,
         }
     }
 }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::log::causal::{MAX_TOLD, TOLD_BUDGET, Tell};
+use crate::log::causal::{CausalReport, MAX_REPORTED, REPORT_BUDGET};
 use crate::log::message::Message;
 use crate::log::ordered::{BATCH_BUDGET, Batch};
 use crate::log::rpc::{MAX_SLOTS, News};
@@ -37,19 +37,19 @@ impl SendQueue {
     }
 
     /// Adds news of causal messages.
-    pub(super) fn tell(&mut self, node: NodeId, tell: Tell) {
+    pub(super) fn push_report(&mut self, node: NodeId, report: CausalReport) {
         let Some(news) = self.to(node) else { return };
-        merge(&mut news.tell, tell);
+        merge(&mut news.report, report);
     }
 
     /// Takes the waiting news of causal messages, to give it to that node now.
-    pub(super) fn take(&mut self, node: NodeId) -> Tell {
+    pub(super) fn take(&mut self, node: NodeId) -> CausalReport {
         self.urgent.remove(&node);
-        let News { tell, slots } = self.waiting.remove(&node).unwrap_or_default();
+        let News { report, slots } = self.waiting.remove(&node).unwrap_or_default();
         if !slots.is_empty() {
-            self.waiting.insert(node, News { tell: Tell::default(), slots });
+            self.waiting.insert(node, News { report: CausalReport::default(), slots });
         }
-        tell
+        report
     }
 
     /// Marks what waits for that node as urgent: it does not wait for the answer to an earlier call.
@@ -103,23 +103,23 @@ impl SendQueue {
 
 /// Merges two tells, as far as they fit into one. The later epoch counts, because a node still holds in it what it held
 /// in an earlier one.
-fn merge(tell: &mut Tell, more: Tell) {
-    let Tell { epoch, messages, holds, delivered, lacks } = more;
-    tell.epoch = tell.epoch.max(epoch);
-    let mut bytes: usize = tell.messages.iter().map(Message::length).sum();
+fn merge(report: &mut CausalReport, more: CausalReport) {
+    let CausalReport { epoch, messages, holds, delivered, lacks } = more;
+    report.epoch = report.epoch.max(epoch);
+    let mut bytes: usize = report.messages.iter().map(Message::length).sum();
     for message in messages {
-        if tell.messages.iter().any(|known| known.id == message.id) {
+        if report.messages.iter().any(|known| known.id == message.id) {
             continue;
         }
         bytes += message.length();
-        if tell.messages.len() >= MAX_TOLD || bytes > TOLD_BUDGET && !tell.messages.is_empty() {
+        if report.messages.len() >= MAX_REPORTED || bytes > REPORT_BUDGET && !report.messages.is_empty() {
             break;
         }
-        tell.messages.push(message);
+        report.messages.push(message);
     }
-    for (names, more) in [(&mut tell.holds, holds), (&mut tell.delivered, delivered), (&mut tell.lacks, lacks)] {
+    for (names, more) in [(&mut report.holds, holds), (&mut report.delivered, delivered), (&mut report.lacks, lacks)] {
         for id in more {
-            if names.len() < MAX_TOLD && !names.contains(&id) {
+            if names.len() < MAX_REPORTED && !names.contains(&id) {
                 names.push(id);
             }
         }
@@ -131,21 +131,21 @@ mod tests {
     use super::*;
     use crate::model::fixture::node;
 
-    fn of_epoch(epoch: u64) -> Tell {
-        Tell { epoch, ..Tell::default() }
+    fn of_epoch(epoch: u64) -> CausalReport {
+        CausalReport { epoch, ..CausalReport::default() }
     }
 
     #[test]
     fn one_call_is_under_way_and_a_second_one_where_something_cannot_wait() {
         let (mut send_queue, to) = (SendQueue::default(), node(1));
         let due = |send_queue: &mut SendQueue| send_queue.due().len();
-        send_queue.tell(to, of_epoch(1));
+        send_queue.push_report(to, of_epoch(1));
         assert_eq!(due(&mut send_queue), 1);
-        send_queue.tell(to, of_epoch(2));
+        send_queue.push_report(to, of_epoch(2));
         assert_eq!(due(&mut send_queue), 0, "it waits for the answer");
         send_queue.hurry(to);
         assert_eq!(due(&mut send_queue), 1);
-        send_queue.tell(to, of_epoch(3));
+        send_queue.push_report(to, of_epoch(3));
         send_queue.hurry(to);
         send_queue.hurry(node(2));
         assert_eq!(due(&mut send_queue), 0, "there are two");
@@ -154,7 +154,7 @@ mod tests {
         send_queue.on_ended(to);
         send_queue.on_ended(to);
         send_queue.on_ended(to);
-        send_queue.tell(to, of_epoch(4));
+        send_queue.push_report(to, of_epoch(4));
         assert_eq!(due(&mut send_queue), 1);
         send_queue.check();
     }

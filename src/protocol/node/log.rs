@@ -57,7 +57,7 @@ pub(super) struct LogClients {
     under_way: VecDeque<(PersistId, usize)>,
     waiting: BTreeMap<MessageId, WaitingClient>,
     /// Answers to send right after the persist that the current input causes.
-    told: Vec<(ClientCall, Said)>,
+    replies_due: Vec<(ClientCall, Said)>,
     /// The timeouts of the clients whose messages are durable.
     ends: BTreeSet<(Instant, MessageId)>,
     /// Messages that clients send while the node joins a log. The node accepts them when it has joined.
@@ -104,7 +104,7 @@ impl LogClients {
 
     /// Sends the answers that had to follow a persist.
     fn send_answers(&mut self, out: &mut Outbox) {
-        out.extend(self.told.drain(..).map(|(call, said)| Output::Reply(call, Reply::Say(Ok(said)))));
+        out.extend(self.replies_due.drain(..).map(|(call, said)| Output::Reply(call, Reply::Say(Ok(said)))));
     }
 
     /// The core has ended. A client whose message is not durable gets an error; a client that waits for a delivery
@@ -181,7 +181,7 @@ impl<S: Store> Node<S> {
                 if self.log_clients.waiting.get(&id).is_some_and(|waiting| waiting.durable)
                     && let Some(call) = self.waits_no_more(id)
                 {
-                    self.log_clients.told.push((call, Said { id, standing: Standing::Ordered(order) }));
+                    self.log_clients.replies_due.push((call, Said { id, standing: Standing::Ordered(order) }));
                 }
             }
             Effect::Delivered(place) => {
@@ -216,7 +216,7 @@ impl<S: Store> Node<S> {
     /// Whether to make a call. A reader is told news and asked nothing, and it gets no vote.
     fn is_of_use(&self, node: NodeId, ask: &Ask) -> bool {
         let is_vain = matches!(ask, Ask::Promote(_)) && !self.membership.me().may_vote();
-        self.membership.owner_of(node).is_some() && (matches!(ask, Ask::Tell(_)) || !self.is_reader(node) && !is_vain)
+        self.membership.owner_of(node).is_some() && (matches!(ask, Ask::News(_)) || !self.is_reader(node) && !is_vain)
     }
 
     /// Gives up this node's vote if the others are better off without it, and answers that client when this is done.
@@ -267,7 +267,7 @@ impl<S: Store> Node<S> {
         let until = wait.filter(|_| !self.concluding).map(|wait| now.instant + wait);
         match self.with_log(now, out, |replica, world, out| replica.on_local(world, channel, media_type, body, out)) {
             Ok(id) => {
-                self.log_clients.urgent |= until.is_none() || !self.log.is_told(id);
+                self.log_clients.urgent |= until.is_none() || !self.log.is_published(id);
                 self.log_clients.waiting.insert(id, WaitingClient { call, until, durable: false });
             }
             Err(full) => out.push(Output::Reply(call, Reply::Say(Err(SayError::Full(full))))),

@@ -303,11 +303,11 @@ mod tests {
         rumor_queues.spread_suspicion(Suspicion { id: node(4), incarnation: 1, by: node(5) }, Some(node(6)));
         let news = rumor_queues.due_news(Instant(0)).expect("at once");
         (2..8).for_each(|n| rumor_queues.push_news(node(n), &news));
-        let told = |rumor_queues: &mut RumorQueues, n: u8| {
+        let queued_for = |rumor_queues: &mut RumorQueues, n: u8| {
             let batch = rumor_queues.take(node(n), 1);
             (batch.members.len(), batch.suspicions.len())
         };
-        assert_eq!((2..8).map(|n| told(&mut rumor_queues, n)).collect::<Vec<_>>(), [(0, 1), (0, 1), (1, 0), (1, 0), (1, 0), (1, 1)]);
+        assert_eq!((2..8).map(|n| queued_for(&mut rumor_queues, n)).collect::<Vec<_>>(), [(0, 1), (0, 1), (1, 0), (1, 0), (1, 0), (1, 1)]);
     }
 
     #[test]

@@ -176,15 +176,15 @@ impl Played {
     }
 
     /// The nodes that heard in a rumor that member `n` is in that state.
-    fn told_of(&self, n: u8, state: MemberState) -> Vec<NodeId> {
-        let tells = |rumors: &Rumors| rumors.members.iter().any(|member| member.id == id(n) && member.state == state);
-        self.calls(|request| matches!(request, Request::Rumors(rumors) if tells(rumors))).into_iter().map(|(_, to)| to).collect()
+    fn notified_of(&self, n: u8, state: MemberState) -> Vec<NodeId> {
+        let mentions = |rumors: &Rumors| rumors.members.iter().any(|member| member.id == id(n) && member.state == state);
+        self.calls(|request| matches!(request, Request::Rumors(rumors) if mentions(rumors))).into_iter().map(|(_, to)| to).collect()
     }
 
     /// When, and to which node, a suspicion of member `n` was told.
     fn suspicions_of(&self, n: u8) -> Vec<(u64, NodeId)> {
-        let tells = |rumors: &Rumors| rumors.suspicions.iter().any(|suspicion| suspicion.id == id(n));
-        self.calls(|request| matches!(request, Request::Rumors(rumors) if tells(rumors)))
+        let mentions = |rumors: &Rumors| rumors.suspicions.iter().any(|suspicion| suspicion.id == id(n));
+        self.calls(|request| matches!(request, Request::Rumors(rumors) if mentions(rumors)))
     }
 
     /// Lets time pass until member `n` is in that state; returns the milliseconds.
@@ -233,13 +233,13 @@ fn who_nobody_reaches_is_suspect_called_each_second_and_dead_and_each_step_is_to
     let waited = node.until(2, MemberState::Dead);
     assert!((11_900..=12_100).contains(&waited), "{waited} ms without anybody's confirmation");
     node.pass(10);
-    let told: Vec<NodeId> = node.suspicions_of(2).into_iter().map(|(_, to)| to).filter(|to| *to != id(2)).collect();
-    assert_eq!((told.len(), told.iter().collect::<BTreeSet<_>>().len()), (4, 4));
+    let notified: Vec<NodeId> = node.suspicions_of(2).into_iter().map(|(_, to)| to).filter(|to| *to != id(2)).collect();
+    assert_eq!((notified.len(), notified.iter().collect::<BTreeSet<_>>().len()), (4, 4));
     let warned = node.suspicions_of(2).into_iter().filter(|(at, to)| *to == id(2) && *at >= suspected).count();
     assert!((11..=14).contains(&warned), "{warned} warnings in 12 s");
-    let told = node.told_of(2, MemberState::Dead);
-    assert_eq!((told.len(), told.iter().collect::<BTreeSet<_>>().len()), (4, 4));
-    assert!(!told.contains(&id(2)));
+    let notified = node.notified_of(2, MemberState::Dead);
+    assert_eq!((notified.len(), notified.iter().collect::<BTreeSet<_>>().len()), (4, 4));
+    assert!(!notified.contains(&id(2)));
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn a_later_incarnation_ends_a_suspicion_and_is_told_on() {
     assert_eq!(node.state(2), MemberState::Alive);
     node.pass(30_000);
     assert_eq!((node.state(2), node.status().counters.suspicions_false), (MemberState::Alive, 1));
-    assert_eq!(node.told_of(2, MemberState::Alive).len(), 4);
+    assert_eq!(node.notified_of(2, MemberState::Alive).len(), 4);
 }
 
 #[test]
@@ -278,12 +278,12 @@ fn a_refutation_leaves_only_when_it_is_on_disk_and_then_to_four() {
     let waiting = node.disk.take().expect("kept");
     let asked: Vec<u64> = waiting.iter().filter_map(|persist| persist.incarnation).collect();
     assert_eq!(asked, [2], "asked of the disk once");
-    assert!(node.made.iter().all(|made| made.incarnation == 1) && node.told_of(1, MemberState::Alive).is_empty());
+    assert!(node.made.iter().all(|made| made.incarnation == 1) && node.notified_of(1, MemberState::Alive).is_empty());
     for persist in waiting {
         node.give(Input::Persisted(persist.id, Ok(())));
     }
     node.pass(10);
-    assert_eq!(node.told_of(1, MemberState::Alive).len(), 4);
+    assert_eq!(node.notified_of(1, MemberState::Alive).len(), 4);
     assert_eq!(node.made.last().map(|made| made.incarnation), Some(2));
 }
 
@@ -294,9 +294,9 @@ fn news_of_a_member_is_pushed_to_four_once_and_not_back() {
         node.hear(from, Request::Rumors(Rumors { members: vec![member(20)], ..Rumors::default() }));
         node.pass(100);
     }
-    let told = node.told_of(20, MemberState::Alive);
-    assert_eq!((told.len(), told.iter().collect::<BTreeSet<_>>().len()), (4, 4));
-    assert!(!told.contains(&id(2)) && !told.contains(&id(20)));
+    let notified = node.notified_of(20, MemberState::Alive);
+    assert_eq!((notified.len(), notified.iter().collect::<BTreeSet<_>>().len()), (4, 4));
+    assert!(!notified.contains(&id(2)) && !notified.contains(&id(20)));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::model::layout::Layout;
 macro_rules! calls {
     (
         requests { $($(#[$meaning:meta])* $call:ident($asked:ty) -> $answer:ident, $path:literal, $timeout:ident, $shown:literal;)* }
-        answers { $($(#[$told:meta])* $answered:ident($said:ty);)* }
+        answers { $($(#[$answer_docs:meta])* $answered:ident($said:ty);)* }
     ) => {
         /// A request to another node. Serialises as its content; the path tells which request it is.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -34,7 +34,7 @@ macro_rules! calls {
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(untagged)]
         pub enum Answer {
-            $($(#[$told])* $answered($said),)*
+            $($(#[$answer_docs])* $answered($said),)*
         }
 
         /// The calls, each posted under a path of its own.

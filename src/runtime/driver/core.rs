@@ -150,9 +150,9 @@ impl Core {
     /// Tells the core which persists are durable and which have failed.
     pub(super) fn take_written(&mut self) {
         while self.goes_on()
-            && let Some((Writing { token, log, told, .. }, result)) = self.persists.written()
+            && let Some((Writing { token, log, events, .. }, result)) = self.persists.written()
         {
-            self.changes.announce(told.into_iter().filter(|_| result.is_ok()));
+            self.changes.announce(events.into_iter().filter(|_| result.is_ok()));
             self.outlets.log_persists.send_modify(|log_persists| log_persists.done += log);
             self.handle(Input::Persisted(token, result));
         }
@@ -228,8 +228,8 @@ impl Core {
             Output::Hurry(transfer) => self.tasks.push(Task::Hurry(transfer)),
             Output::Heartbeat(heartbeat) => self.tasks.push(Task::Heartbeat(heartbeat)),
             Output::Persist(persist) => {
-                let told = self.changes.of_persist(&persist);
-                self.persists.push(persist, told);
+                let events = self.changes.of_persist(&persist);
+                self.persists.push(persist, events);
             }
             // The caller may be gone; then the answer is dropped.
             Output::Answer(call, answer) => {

@@ -39,7 +39,7 @@ pub(super) struct Writing {
     /// How many changes of the log it has.
     pub(super) log: u64,
     /// What to announce if it is durable.
-    pub(super) told: Vec<EventData>,
+    pub(super) events: Vec<EventData>,
     durable: oneshot::Receiver<Result<(), StoreError>>,
     since: Instant,
     _pins: Vec<Pin>,
@@ -50,14 +50,14 @@ impl Persists {
         Self { store, asked: VecDeque::new(), until: None, writing: VecDeque::new() }
     }
 
-    pub(super) fn push(&mut self, persist: Persist, told: Vec<EventData>) {
+    pub(super) fn push(&mut self, persist: Persist, events: Vec<EventData>) {
         if !persist.may_wait {
             self.until = None;
         } else if self.asked.is_empty() {
             self.until = Some(Instant::now() + COMPANY);
         }
         let pins = self.store.pin_ahead(&persist);
-        self.asked.push_back((persist, told, pins));
+        self.asked.push_back((persist, events, pins));
     }
 
     /// Ends the waiting time: the next [`Persists::submit`] passes on everything.
@@ -112,10 +112,10 @@ impl Persists {
 
     /// Passes the next persist to the writer, in the room that was reserved in its queue.
     pub(super) fn submit_in(&mut self, room: Room) {
-        let Some((persist, told, _pins)) = self.asked.pop_front() else { return };
+        let Some((persist, events, _pins)) = self.asked.pop_front() else { return };
         let (reply, durable) = oneshot::channel();
         let (log, since) = (persist.log.len() as u64, Instant::now());
-        self.writing.push_back(Writing { token: persist.id, log, told, durable, since, _pins });
+        self.writing.push_back(Writing { token: persist.id, log, events, durable, since, _pins });
         room.persist(persist, reply);
     }
 

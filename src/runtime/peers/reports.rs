@@ -153,7 +153,7 @@ mod tests {
         })
     }
 
-    fn told(id: NodeId, change: impl FnOnce(&mut serde_json::Value)) -> Option<Report> {
+    fn parsed(id: NodeId, change: impl FnOnce(&mut serde_json::Value)) -> Option<Report> {
         let mut status = status(id);
         change(&mut status);
         report_of(id, status.to_string().as_bytes())
@@ -162,20 +162,20 @@ mod tests {
     #[test]
     fn only_what_names_the_member_and_is_plain_is_passed_on() {
         let (id, other) = (NodeId::from_public_key(&[1; 32]), NodeId::from_public_key(&[2; 32]));
-        let report = told(id, |_| ()).unwrap();
+        let report = parsed(id, |_| ()).unwrap();
         assert_eq!((report.version.as_deref(), report.blobs, report.records), (Some("1.2.3"), Some(7), Some(9)));
         assert_eq!((report.payload_bytes, report.wanted, report.messages), (Some(4096), Some(2), Some(3)));
         assert_eq!((report.root, report.history), (Some(Root { sum: 5, count: 9 }.to_string()), Some(Uuid::from_u128(1))));
-        assert_eq!(told(id, |status| status["id"] = other.to_string().into()), None);
+        assert_eq!(parsed(id, |status| status["id"] = other.to_string().into()), None);
         for version in ["1.2 <b>", "\u{202e}1", &"1".repeat(33)] {
-            assert_eq!(told(id, |status| status["version"] = version.into()), None, "{version}");
+            assert_eq!(parsed(id, |status| status["version"] = version.into()), None, "{version}");
         }
         assert_eq!(report.name, None, "a node without a name still reports");
         for (name, is_plain) in [("eu-1.example", true), ("a b", false), ("\u{1b}[2J", false), (&"a".repeat(65), false)] {
-            assert_eq!(told(id, |status| status["name"] = name.into()).unwrap().name.is_some(), is_plain, "{name}");
+            assert_eq!(parsed(id, |status| status["name"] = name.into()).unwrap().name.is_some(), is_plain, "{name}");
         }
-        assert_eq!(told(id, |status| status["root"] = "secret".into()), None);
-        assert!(told(id, |status| status["epoch"]["history"] = serde_json::Value::Null).is_some_and(|report| report.history.is_none()));
+        assert_eq!(parsed(id, |status| status["root"] = "secret".into()), None);
+        assert!(parsed(id, |status| status["epoch"]["history"] = serde_json::Value::Null).is_some_and(|report| report.history.is_none()));
         assert_eq!(report_of(id, b"<html>another server</html>"), None);
     }
 

@@ -117,8 +117,8 @@ impl Service {
 
     /// The earliest time on the clocks of a majority of the voters. The store is up to date afterwards.
     pub async fn agreed_time(&self) -> Result<WallTime, Error> {
-        let told = self.driver.barrier(Barrier::Clock).await?;
-        Ok(if self.driver.needs_no_barrier() { (self.wall)() } else { WallTime(told) })
+        let millis = self.driver.barrier(Barrier::Clock).await?;
+        Ok(if self.driver.needs_no_barrier() { (self.wall)() } else { WallTime(millis) })
     }
 
     /// Edits the versions of a key. The caller has checked the right to delete or to replace it, and this checks the

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::log::causal::Tell;
+use gossip_cdn_protocol::log::causal::CausalReport;
 use gossip_cdn_protocol::log::message::{Channel, Message, MessageId};
 use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, Piece};
 
@@ -115,15 +115,15 @@ impl Broadcasts {
 
     /// A call arrived.
     pub fn on_call(&mut self, from: NodeId, to: NodeId, call: &LogCall) {
-        if let Ask::Tell(news) = &call.ask {
-            self.on_tell(from, to, &news.tell);
+        if let Ask::News(news) = &call.ask {
+            self.on_report(from, to, &news.report);
         }
     }
 
     /// An answer arrived.
     pub fn on_answer(&mut self, from: NodeId, to: NodeId, answer: &LogAnswer) {
         match answer {
-            LogAnswer::Told(tell) => self.on_tell(from, to, tell),
+            LogAnswer::Report(report) => self.on_report(from, to, report),
             LogAnswer::Update(update) => {
                 for piece in &update.pieces {
                     if let Piece::Message(Message { id, .. }) = piece
@@ -144,8 +144,8 @@ impl Broadcasts {
         }
     }
 
-    fn on_tell(&mut self, from: NodeId, to: NodeId, tell: &Tell) {
-        let Tell { messages, holds, delivered, .. } = tell;
+    fn on_report(&mut self, from: NodeId, to: NodeId, report: &CausalReport) {
+        let CausalReport { messages, holds, delivered, .. } = report;
         let bodies: Vec<MessageId> = messages.iter().map(|message| message.id).collect();
         for (names, learn) in [
             (&bodies, Followed::on_message as fn(&mut Followed, NodeId, NodeId)),

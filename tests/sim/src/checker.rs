@@ -370,8 +370,8 @@ impl Checker {
             let versions = found.get(blob).map_or(&[][..], |record| record.versions());
             let ids: BTreeSet<VersionId> = versions.iter().map(Version::id).collect();
             if let Some(lost) = live.difference(&ids).next() {
-                let told = if self.made(*blob, *lost).is_some_and(|made| made.acknowledged) { "acknowledged" } else { "durable" };
-                return Some(format!("n{host} lacks version {lost} of {blob}, which was {told}"));
+                let kind = if self.made(*blob, *lost).is_some_and(|made| made.acknowledged) { "acknowledged" } else { "durable" };
+                return Some(format!("n{host} lacks version {lost} of {blob}, which was {kind}"));
             }
             if let Some(back) = ids.difference(live).next() {
                 return Some(format!("n{host} has version {back} of {blob}, which was covered"));

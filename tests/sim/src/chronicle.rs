@@ -36,7 +36,7 @@ use gossip_cdn_protocol::log::message::{Body, Channel, Message, MessageId};
 
 /// The messages of one log that a host has delivered.
 #[derive(Debug, Default)]
-struct Told {
+struct Deliveries {
     index: u64,
     number: u64,
     last: BTreeMap<(Channel, NodeId), u64>,
@@ -45,7 +45,7 @@ struct Told {
     bodies: BTreeSet<Vec<u8>>,
 }
 
-impl Told {
+impl Deliveries {
     fn take(&mut self, place: Place, message: &Message) {
         self.index = place.index;
         self.number = place.order.map_or(self.number, |order| order.number);
@@ -74,7 +74,7 @@ pub(crate) struct Chronicle {
     said: BTreeMap<NodeId, BTreeSet<Vec<u8>>>,
     /// Bodies of accepted messages, with the host that accepted each.
     accepted: BTreeMap<Vec<u8>, usize>,
-    told: BTreeMap<(usize, Founding), Told>,
+    deliveries: BTreeMap<(usize, Founding), Deliveries>,
     order: BTreeMap<(Founding, u64), (MessageId, Order)>,
     /// The places that clients were told before the delivery was on disk.
     answered: BTreeMap<(Founding, MessageId), Order>,
@@ -170,7 +170,7 @@ impl Chronicle {
 
     /// The disk of a host was put back.
     pub(crate) fn on_put_back(&mut self, host: usize, disk: &MemoryLog) {
-        self.told.retain(|(of, _), _| *of != host);
+        self.deliveries.retain(|(of, _), _| *of != host);
         self.waited.remove(&host);
         let there: BTreeSet<&[u8]> = disk.said().map(|message| message.body.bytes()).collect();
         self.accepted.retain(|body, by| *by != host || there.contains(&body[..]));
@@ -193,7 +193,7 @@ impl Chronicle {
     /// A host starts with what is on its disk. That includes deliveries that it could not report before it ended.
     pub(crate) fn on_start(&mut self, host: usize, disk: &MemoryLog) -> Result<(), String> {
         let Some(founding) = disk.founding() else { return Ok(()) };
-        let known = self.told.get(&(host, founding)).map_or(0, |told| told.index);
+        let known = self.deliveries.get(&(host, founding)).map_or(0, |deliveries| deliveries.index);
         let fresh: Vec<(Place, Message)> =
             disk.delivered().filter(|(place, _)| place.index > known).map(|(place, message)| (*place, message.clone())).collect();
         fresh.iter().try_for_each(|(place, message)| self.check_delivery(host, founding, *place, message))
@@ -205,32 +205,32 @@ impl Chronicle {
         if !self.was_said(id.sender, message.body.bytes()) {
             return fail("which its sender never said");
         }
-        let told = self.told.entry((host, founding)).or_default();
-        if place.index != told.index + 1 {
-            return fail(&format!("as number {} after {}", place.index, told.index));
+        let deliveries = self.deliveries.entry((host, founding)).or_default();
+        if place.index != deliveries.index + 1 {
+            return fail(&format!("as number {} after {}", place.index, deliveries.index));
         }
-        let last = told.last.get(&(id.channel, id.sender)).map_or(0, |last| *last);
+        let last = deliveries.last.get(&(id.channel, id.sender)).map_or(0, |last| *last);
         if !message.follows(last) {
             return fail(&format!("after that sender's number {last}"));
         }
-        if let Some(before) = message.frontier.newest.iter().find(|before| !told.has(**before)) {
+        if let Some(before) = message.frontier.newest.iter().find(|before| !deliveries.has(**before)) {
             return fail(&format!("before {before}"));
         }
         let is_single = !self.doubled.contains(message.body.bytes());
-        if let Some(latest) = told.latest.get(&id.sender).filter(|latest| is_single && number(&message.body) < **latest) {
+        if let Some(latest) = deliveries.latest.get(&id.sender).filter(|latest| is_single && number(&message.body) < **latest) {
             return fail(&format!("after message {latest}, which was said later"));
         }
-        let behind = self.behind.get(message.body.bytes()).filter(|(log, number)| *log == founding && *number > told.number);
+        let behind = self.behind.get(message.body.bytes()).filter(|(log, number)| *log == founding && *number > deliveries.number);
         if let Some((_, number)) = behind.filter(|_| place.order.is_none()) {
             return fail(&format!("before the ordered message {number}, which its client knew to be delivered"));
         }
-        if told.bodies.contains(message.body.bytes()) && !self.doubled.contains(message.body.bytes()) {
+        if deliveries.bodies.contains(message.body.bytes()) && !self.doubled.contains(message.body.bytes()) {
             return fail(&format!("a second time, under another name: {}", String::from_utf8_lossy(message.body.bytes())));
         }
-        if let Some(order) = place.order.filter(|order| order.number != told.number + 1) {
-            return fail(&format!("as {} in the common order after {}", order.number, told.number));
+        if let Some(order) = place.order.filter(|order| order.number != deliveries.number + 1) {
+            return fail(&format!("as {} in the common order after {}", order.number, deliveries.number));
         }
-        told.take(place, message);
+        deliveries.take(place, message);
         if let Some(order) = place.order {
             if self.answered.get(&(founding, id)).is_some_and(|answered| *answered != order) {
                 return fail("elsewhere than its client was told");
@@ -241,7 +241,7 @@ impl Chronicle {
             }
         }
         // Everything that is ordered up to the slot of its frontier comes before it.
-        let next = self.order.get(&(founding, told.number + 1)).map(|(_, order)| order.slot);
+        let next = self.order.get(&(founding, deliveries.number + 1)).map(|(_, order)| order.slot);
         if next.is_some_and(|slot| slot <= message.frontier.slot) {
             return fail(&format!("before all of slot {}", message.frontier.slot));
         }
@@ -264,9 +264,9 @@ impl Chronicle {
             if theirs != founding {
                 return Some(format!("n{first} and n{host} belong to different logs"));
             }
-            let told = self.told.get(&(*host, founding));
+            let deliveries = self.deliveries.get(&(*host, founding));
             let mut here = self.delivered.iter().filter(|((log, _), _)| *log == founding).map(|(_, id)| id);
-            if let Some(id) = here.find(|id| decides && !told.is_some_and(|told| told.has(**id))) {
+            if let Some(id) = here.find(|id| decides && !deliveries.is_some_and(|deliveries| deliveries.has(**id))) {
                 return Some(format!("n{host} lacks {id}, which was delivered elsewhere"));
             }
         }

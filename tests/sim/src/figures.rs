@@ -47,7 +47,7 @@ pub enum Figure {
 }
 
 /// A function that measures a figure and fills its table.
-type Teller = fn(&mut Table);
+type Measurement = fn(&mut Table);
 
 impl Figure {
     /// All of them.
@@ -80,7 +80,7 @@ impl Figure {
 
     /// Measures it. Returns the figures beside their goals, and the number of missed goals.
     pub fn measure(self) -> (String, u64) {
-        let tell: Teller = match self {
+        let measure_into: Measurement = match self {
             Self::Spread => spread,
             Self::Detection => detection,
             Self::FalseDeaths => false_deaths,
@@ -92,8 +92,8 @@ impl Figure {
             Self::Batches => messages::batches,
         };
         let mut table = Table::new(self.name());
-        tell(&mut table);
-        table.told()
+        measure_into(&mut table);
+        table.finish()
     }
 }
 

@@ -83,16 +83,16 @@ fn live_once(seed: u64) -> Survived {
 /// Runs generations from the seed `first` on, on `threads` threads, until `lies` lies were told. If a generation hangs,
 /// it ends early and leaves the generation's thread behind.
 pub fn outlive(first: u64, lies: u64, threads: usize) -> Survived {
-    let (seeds, told) = (Arc::new(AtomicU64::new(first)), Arc::new(AtomicU64::new(0)));
+    let (seeds, lie_count) = (Arc::new(AtomicU64::new(first)), Arc::new(AtomicU64::new(0)));
     let (sender, lives) = mpsc::channel();
     for thread in 0..threads.max(1) {
-        let (seeds, told, sender) = (Arc::clone(&seeds), Arc::clone(&told), sender.clone());
+        let (seeds, lie_count, sender) = (Arc::clone(&seeds), Arc::clone(&lie_count), sender.clone());
         let work = move || {
-            while told.load(Ordering::Relaxed) < lies {
+            while lie_count.load(Ordering::Relaxed) < lies {
                 let seed = seeds.fetch_add(1, Ordering::Relaxed);
                 let begun = sender.send((thread, seed, None));
                 let survived = live(seed);
-                told.fetch_add(survived.lies, Ordering::Relaxed);
+                lie_count.fetch_add(survived.lies, Ordering::Relaxed);
                 if begun.and(sender.send((thread, seed, Some(survived)))).is_err() {
                     return;
                 }

@@ -101,7 +101,7 @@ enum Command {
     },
 }
 
-fn tell(bless: bool, folder: &Path) -> io::Result<ExitCode> {
+fn run_stories(bless: bool, folder: &Path) -> io::Result<ExitCode> {
     let mut out = io::stdout().lock();
     for story in STORIES {
         if bless {
@@ -208,7 +208,7 @@ fn main() -> io::Result<ExitCode> {
         Some(Command::Plants { plants }) => return plant(plants.clone()),
         Some(Command::Trap { plant, without }) => return spring(*plant, !*without),
         Some(Command::Hostile { seed, lies }) => return outlive(*seed, *lies, arguments.threads),
-        Some(Command::Story { bless, folder }) => return tell(*bless, folder),
+        Some(Command::Story { bless, folder }) => return run_stories(*bless, folder),
         Some(Command::Figures { figures }) => return measure(figures),
         None => {}
     }

@@ -18,7 +18,7 @@ const URLS: usize = 3;
 const STEPS: u64 = 400;
 
 /// The bugs that this simulation reveals.
-pub const BUGS: [Bug; 4] = [Bug::PurgeDatedByEnd, Bug::PurgedFetchJoined, Bug::HomeNotTold, Bug::PurgeGapIgnored];
+pub const BUGS: [Bug; 4] = [Bug::PurgeDatedByEnd, Bug::PurgedFetchJoined, Bug::HomeNotNotified, Bug::PurgeGapIgnored];
 
 /// Who waits for a response.
 enum Waiter {

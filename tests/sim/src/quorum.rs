@@ -58,7 +58,7 @@ struct Log {
     /// The voters of the next slot.
     voters: Epoch,
     /// How many of the chosen batches the world has been told of.
-    told: usize,
+    reported: usize,
 }
 
 /// A slot of outcomes that a majority has accepted.
@@ -184,8 +184,8 @@ impl Quorums {
     pub(crate) fn take_chosen(&mut self) -> Vec<Chosen> {
         let mut fresh = Vec::new();
         for (founding, log) in &mut self.logs {
-            let told = std::mem::replace(&mut log.told, log.chosen.len());
-            for (slot, (batch, voters)) in (told as u64 + 1..).zip(&log.chosen[told..]) {
+            let reported = std::mem::replace(&mut log.reported, log.chosen.len());
+            for (slot, (batch, voters)) in (reported as u64 + 1..).zip(&log.chosen[reported..]) {
                 fresh.extend(batch.outcomes().map(|outcomes| Chosen {
                     founding: *founding,
                     slot,

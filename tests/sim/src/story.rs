@@ -15,17 +15,17 @@ use crate::world::World;
 pub struct Story {
     /// The name of its transcript.
     pub name: &'static str,
-    tell: fn(&mut World),
+    play: fn(&mut World),
 }
 
 /// All stories.
-pub const STORIES: [Story; 2] = [Story { name: "two_nodes", tell: two_nodes }, Story { name: "three_nodes", tell: three_nodes }];
+pub const STORIES: [Story; 2] = [Story { name: "two_nodes", play: two_nodes }, Story { name: "three_nodes", play: three_nodes }];
 
 impl Story {
     /// Runs the story, and returns its transcript.
     pub fn transcript(self) -> String {
         let mut world = World::calm(1, true);
-        (self.tell)(&mut world);
+        (self.play)(&mut world);
         let end = world.failure().or(world.gap().as_ref()).map_or_else(|| "at rest\n".into(), |what| format!("NOT AT REST: {what}\n"));
         world.transcript().text().to_owned() + &end
     }

@@ -245,7 +245,7 @@ pub(crate) fn log_changes(persist: &Persist) -> Option<String> {
 /// A question about a log.
 fn ask(ask: &Ask) -> String {
     match ask {
-        Ask::Tell(news) => format!("{} messages, {} slots", news.tell.messages.len(), news.slots.len()),
+        Ask::News(news) => format!("{} messages, {} slots", news.report.messages.len(), news.slots.len()),
         Ask::Step(step) => match step {
             Step::Start { ballot, slot } => format!("start {} for slot {slot}", ballot.round),
             Step::Update { ballot, slot, batch, commit } => {
@@ -266,7 +266,7 @@ fn ask(ask: &Ask) -> String {
 
 fn log_answer(answer: &LogAnswer) -> String {
     match answer {
-        LogAnswer::Told(tell) => format!("told {} messages", tell.messages.len()),
+        LogAnswer::Report(report) => format!("told {} messages", report.messages.len()),
         LogAnswer::Vote(vote) | LogAnswer::VoteAtReserve(vote) => match vote {
             Vote::Confirm { ballot, .. } => format!("confirm {}", ballot.round),
             Vote::Received { ballot, slot } => format!("received {} of slot {slot}", ballot.round),

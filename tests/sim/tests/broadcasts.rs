@@ -1,7 +1,7 @@
 //! Tests how the simulator counts the rounds of a causal broadcast.
 
 use gossip_cdn_protocol::calls::ClientCall;
-use gossip_cdn_protocol::log::causal::Tell;
+use gossip_cdn_protocol::log::causal::CausalReport;
 use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
 use gossip_cdn_protocol::log::rpc::{Ask, LogAnswer, LogCall, News, Piece, Update};
 use gossip_cdn_protocol::{NodeId, WallTime};
@@ -23,17 +23,17 @@ fn message() -> Message {
 }
 
 /// One node tells another something.
-fn tell(broadcasts: &mut Broadcasts, [from, to]: [u8; 2], tell: Tell) {
-    let call = LogCall { log: uuid::Uuid::nil(), ask: Ask::Tell(News { tell, ..News::default() }) };
+fn send(broadcasts: &mut Broadcasts, [from, to]: [u8; 2], report: CausalReport) {
+    let call = LogCall { log: uuid::Uuid::nil(), ask: Ask::News(News { report, ..News::default() }) };
     broadcasts.on_call(node(from), node(to), &call);
 }
 
 /// Node 1 has got the message of node 0 in one round.
-fn one_told() -> Broadcasts {
+fn one_sent() -> Broadcasts {
     let mut broadcasts = Broadcasts::default();
     broadcasts.on_said(ClientCall(1), 5);
     broadcasts.on_accepted(ClientCall(1), message().id);
-    tell(&mut broadcasts, [0, 1], Tell { messages: vec![message()], ..Tell::default() });
+    send(&mut broadcasts, [0, 1], CausalReport { messages: vec![message()], ..CausalReport::default() });
     broadcasts
 }
 
@@ -48,10 +48,10 @@ fn rounds(broadcasts: &Broadcasts) -> [Vec<u64>; 2] {
 
 #[test]
 fn a_round_is_a_call_and_a_page_costs_three() {
-    let (mut broadcasts, id) = (one_told(), message().id);
-    tell(&mut broadcasts, [1, 2], Tell { holds: vec![id], ..Tell::default() });
+    let (mut broadcasts, id) = (one_sent(), message().id);
+    send(&mut broadcasts, [1, 2], CausalReport { holds: vec![id], ..CausalReport::default() });
     assert_eq!(rounds(&broadcasts), [vec![1], vec![]]);
-    tell(&mut broadcasts, [1, 2], Tell { messages: vec![message()], ..Tell::default() });
+    send(&mut broadcasts, [1, 2], CausalReport { messages: vec![message()], ..CausalReport::default() });
     assert_eq!(rounds(&broadcasts), [vec![1, 3], vec![]], "node 2 heard the name in round 2 and had to ask");
     broadcasts.on_delivered(node(2), id, 10);
     let page = Update { pieces: vec![Piece::Message(message())], next: None };
@@ -63,10 +63,10 @@ fn a_round_is_a_call_and_a_page_costs_three() {
 
 #[test]
 fn a_message_is_delivered_with_the_news_that_was_missing() {
-    let (mut broadcasts, id) = (one_told(), message().id);
-    tell(&mut broadcasts, [1, 0], Tell { holds: vec![id], ..Tell::default() });
+    let (mut broadcasts, id) = (one_sent(), message().id);
+    send(&mut broadcasts, [1, 0], CausalReport { holds: vec![id], ..CausalReport::default() });
     broadcasts.on_delivered(node(0), id, 6);
-    tell(&mut broadcasts, [0, 1], Tell { delivered: vec![id], ..Tell::default() });
+    send(&mut broadcasts, [0, 1], CausalReport { delivered: vec![id], ..CausalReport::default() });
     broadcasts.on_delivered(node(1), id, 7);
     assert_eq!(rounds(&broadcasts), [vec![1], vec![3]], "a voter's word came back, and went out; the message was there long before");
 }

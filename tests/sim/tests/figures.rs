@@ -3,21 +3,21 @@
 use gossip_cdn_sim::figures::{Figure, Table};
 
 fn held(figure: Figure) -> String {
-    let (told, missed) = figure.measure();
-    assert_eq!(missed, 0, "{told}");
-    told
+    let (printed, missed) = figure.measure();
+    assert_eq!(missed, 0, "{printed}");
+    printed
 }
 
 #[cfg_attr(feature = "long", test)]
 fn months_apart_and_years_away_lose_nothing_and_bring_nothing_back() {
-    let told = held(Figure::Apart);
-    assert!(told.lines().count() == 4 && told.lines().skip(1).all(|line| line.contains("nothing lost")), "{told}");
+    let printed = held(Figure::Apart);
+    assert!(printed.lines().count() == 4 && printed.lines().skip(1).all(|line| line.contains("nothing lost")), "{printed}");
 }
 
 #[cfg_attr(feature = "long", test)]
 fn far_apart_messages_are_few_and_deliveries_quick() {
-    let told = held(Figure::Batches);
-    assert_eq!(told.matches(": met").count(), 5, "{told}");
+    let printed = held(Figure::Batches);
+    assert_eq!(printed.matches(": met").count(), 5, "{printed}");
 }
 
 #[test]
@@ -25,5 +25,5 @@ fn a_goal_is_met_or_missed() {
     let mut table = Table::new("both");
     table.time("fast", 500_000, 500);
     table.bytes("large", 513, 512);
-    assert_eq!(table.told(), ("both\n  fast: 0.50 s, goal 0.50 s: met\n  large: 513 B, goal 512 B: MISSED\n".to_owned(), 1));
+    assert_eq!(table.finish(), ("both\n  fast: 0.50 s, goal 0.50 s: met\n  large: 513 B, goal 512 B: MISSED\n".to_owned(), 1));
 }

@@ -48,8 +48,8 @@ fn a_failure_comes_with_the_command_that_repeats_it() {
 fn the_stories_are_told_as_they_were() {
     let kept = [include_str!("../transcripts/two_nodes.txt"), include_str!("../transcripts/three_nodes.txt")];
     for (story, kept) in STORIES.into_iter().zip(kept) {
-        let told = story.transcript();
-        let differs = kept.lines().zip(told.lines()).position(|(kept, told)| kept != told);
-        assert!(told == kept, "{} differs from line {differs:?} on; `story --bless` keeps it so:\n{told}", story.name);
+        let actual = story.transcript();
+        let differs = kept.lines().zip(actual.lines()).position(|(kept, actual)| kept != actual);
+        assert!(actual == kept, "{} differs from line {differs:?} on; `story --bless` keeps it so:\n{actual}", story.name);
     }
 }

@@ -24,29 +24,29 @@ pub(super) enum Before {
 }
 
 /// A message, the node that sent it, and the epoch of that node.
-pub(super) type Told = (Message, NodeId, u64);
+pub(super) type Arrival = (Message, NodeId, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Early {
-    waiting: BTreeMap<MessageId, (Told, Before)>,
+    waiting: BTreeMap<MessageId, (Arrival, Before)>,
 }
 
 impl Early {
     /// Stores a message that lacks something. If all places are taken, one waiting message is dropped, so that no node
     /// holds the places for long.
-    pub(super) fn keep(&mut self, told: Told, lacks: Before) {
-        if told.0.frontier.newest.len() > MOST_NAMES {
+    pub(super) fn keep(&mut self, arrival: Arrival, lacks: Before) {
+        if arrival.0.frontier.newest.len() > MOST_NAMES {
             return;
         }
         if self.waiting.len() >= MOST {
             self.waiting.pop_last();
         }
-        self.waiting.insert(told.0.id, (told, lacks));
+        self.waiting.insert(arrival.0.id, (arrival, lacks));
     }
 
     /// Takes out a message that got what it lacked.
-    pub(super) fn take(&mut self, is_here: impl Fn(Before) -> bool) -> Option<Told> {
+    pub(super) fn take(&mut self, is_here: impl Fn(Before) -> bool) -> Option<Arrival> {
         let id = self.waiting.iter().find(|(_, (_, lacks))| is_here(*lacks)).map(|(id, _)| *id)?;
-        self.waiting.remove(&id).map(|(told, _)| told)
+        self.waiting.remove(&id).map(|(arrival, _)| arrival)
     }
 }

@@ -1,6 +1,6 @@
 //! Retransmits each undelivered causal message to the voters that have not acknowledged it.
 
-use super::{Causal, CausalEffect, LOOKING, MAX_TOLD, PendingMessage, TOLD_BUDGET, Tell, Whom};
+use super::{Causal, CausalEffect, CausalReport, LOOKING, MAX_REPORTED, PendingMessage, REPORT_BUDGET, Whom};
 use crate::log::message::{Message, MessageId};
 use crate::model::time::Instant;
 
@@ -30,41 +30,41 @@ impl Causal {
         let voter = self.epoch().voters.contains(&self.me);
         let due = self.due(now);
         for to in self.epoch().others(self.me) {
-            let mut tell = Tell { epoch, ..Tell::default() };
+            let mut report = CausalReport { epoch, ..CausalReport::default() };
             for (id, pending) in due.iter().filter_map(|id| self.pending.get_key_value(id)) {
                 let theirs = pending.holders.get(&epoch).is_some_and(|holders| holders.contains(&to));
                 match &pending.message {
-                    None if pending.known_to.is_some_and(|(node, _)| node == to) || theirs => tell.lacks.push(*id),
-                    Some(message) if pending.durable && !theirs => tell.messages.push(message.clone()),
+                    None if pending.known_to.is_some_and(|(node, _)| node == to) || theirs => report.lacks.push(*id),
+                    Some(message) if pending.durable && !theirs => report.messages.push(message.clone()),
                     // The receiver may not know that this voter has it.
-                    Some(_) if pending.durable && voter => tell.holds.push(*id),
+                    Some(_) if pending.durable && voter => report.holds.push(*id),
                     Some(_) | None => {}
                 }
             }
-            if tell != (Tell { epoch, ..Tell::default() }) {
-                out.push(CausalEffect::Tell(Whom::Node(to), tell));
+            if report != (CausalReport { epoch, ..CausalReport::default() }) {
+                out.push(CausalEffect::Send(Whom::Node(to), report));
             }
         }
         let mut holds = Vec::new();
         for id in due {
             let Some(pending) = self.pending.get_mut(&id) else { continue };
-            pending.told = Some(now);
+            pending.sent_at = Some(now);
             holds.extend(pending.durable.then_some(id));
         }
         if !holds.is_empty() {
-            out.push(CausalEffect::Tell(Whom::AFew, Tell { epoch, holds, ..Tell::default() }));
+            out.push(CausalEffect::Send(Whom::AFew, CausalReport { epoch, holds, ..CausalReport::default() }));
         }
     }
 
-    /// Names of the messages that are due and fit into one [`Tell`].
+    /// Names of the messages that are due and fit into one [`CausalReport`].
     fn due(&self, now: Instant) -> Vec<MessageId> {
         let due = self.pending.iter().filter(|(id, pending)| pending.is_due(now) && !self.is_withheld(**id));
         let mut bytes = 0;
         let fits = |(_, pending): &(&MessageId, &PendingMessage)| {
             let before = bytes;
             bytes += pending.message.as_ref().map_or(0, Message::length);
-            before <= TOLD_BUDGET
+            before <= REPORT_BUDGET
         };
-        due.take(MAX_TOLD).take_while(fits).map(|(id, _)| *id).collect()
+        due.take(MAX_REPORTED).take_while(fits).map(|(id, _)| *id).collect()
     }
 }

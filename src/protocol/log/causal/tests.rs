@@ -25,7 +25,7 @@ struct Net {
     rng: ChaCha8Rng,
     now: Instant,
     places: Vec<Place>,
-    parcels: Vec<(usize, usize, Tell)>,
+    parcels: Vec<(usize, usize, CausalReport)>,
     loses: u32,
     epoch: Epoch,
 }
@@ -71,13 +71,13 @@ impl Net {
             match effect {
                 CausalEffect::Store(_) | CausalEffect::Deliver(_) => self.places[place].unsynced.push_back(effect),
                 CausalEffect::Accepted(id) => assert!(self.places[place].accepted.insert(id)),
-                CausalEffect::Tell(Whom::Node(to), tell) => {
+                CausalEffect::Send(Whom::Node(to), report) => {
                     let to = (0..self.places.len()).find(|other| id(*other) == to).expect("one of them");
-                    self.parcels.push((place, to, tell));
+                    self.parcels.push((place, to, report));
                 }
-                CausalEffect::Tell(Whom::Learners | Whom::Rumor | Whom::AFew, tell) => {
+                CausalEffect::Send(Whom::Learners | Whom::Rumor | Whom::AFew, report) => {
                     let to = self.rng.random_range(0..self.places.len());
-                    self.parcels.push((place, to, tell));
+                    self.parcels.push((place, to, report));
                 }
             }
         }
@@ -114,10 +114,10 @@ impl Net {
         match self.rng.random_range(0..10) {
             0..5 if !self.parcels.is_empty() => {
                 let parcel = self.rng.random_range(0..self.parcels.len());
-                let (from, to, tell) = self.parcels.swap_remove(parcel);
+                let (from, to, report) = self.parcels.swap_remove(parcel);
                 if !self.rng.random_ratio(self.loses, 100) {
                     let now = self.now;
-                    self.with(to, |machine, out| machine.on_tell(now, id(from), tell, out));
+                    self.with(to, |machine, out| machine.on_report(now, id(from), report, out));
                 }
             }
             5..9 => self.sync(place, true),
@@ -235,11 +235,11 @@ fn an_older_epochs_word_is_not_counted_in_a_later_one() {
     machine.on_persisted(&mut out);
     machine.on_epoch(Instant(0), epoch(2, &[0, 1, 2, 3]), &mut out);
     let name = MessageId { sender: id(0), channel: Channel::Causal, sequence: 1 };
-    let holds = |epoch| Tell { epoch, holds: vec![name], ..Tell::default() };
-    machine.on_tell(Instant(0), id(1), holds(2), &mut out);
-    machine.on_tell(Instant(0), id(3), holds(1), &mut out);
+    let holds = |epoch| CausalReport { epoch, holds: vec![name], ..CausalReport::default() };
+    machine.on_report(Instant(0), id(1), holds(2), &mut out);
+    machine.on_report(Instant(0), id(3), holds(1), &mut out);
     assert!(!machine.is_delivered(name), "two of four, and a stranger to the first epoch");
-    machine.on_tell(Instant(0), id(3), holds(2), &mut out);
+    machine.on_report(Instant(0), id(3), holds(2), &mut out);
     assert!(machine.is_delivered(name));
 }
 
@@ -267,12 +267,12 @@ fn only_what_is_on_disk_is_said_to_be_kept() {
         body: Body::of(vec![]),
         sent: WallTime(0),
     };
-    let told = |machine: &mut Causal, sequence, out: &mut Vec<CausalEffect>| {
-        machine.on_tell(Instant(0), id(2), Tell { epoch: 1, messages: vec![theirs(sequence)], ..Tell::default() }, out);
+    let reports = |machine: &mut Causal, sequence, out: &mut Vec<CausalEffect>| {
+        machine.on_report(Instant(0), id(2), CausalReport { epoch: 1, messages: vec![theirs(sequence)], ..CausalReport::default() }, out);
     };
-    told(&mut machine, 2, &mut out);
+    reports(&mut machine, 2, &mut out);
     assert!(machine.pending().next().is_none() && out.is_empty(), "nobody is told that it is here before the first is");
-    told(&mut machine, 1, &mut out);
+    reports(&mut machine, 1, &mut out);
     assert!(machine.pending().count() == 2 && machine.kept().next().is_none(), "they are on their way to the disk");
     (0..2).for_each(|_| machine.on_persisted(&mut out));
     assert_eq!(machine.kept().next(), None, "a majority has both, so they were delivered");
@@ -287,33 +287,33 @@ fn only_what_is_on_disk_is_said_to_be_kept() {
 
 /// A machine in an epoch of the voters 0, 1 and 2 that has stored a message of `sender`, the message's name, and what
 /// the machine has sent since.
-fn stored(me: usize, sender: usize) -> (Causal, MessageId, Vec<(Whom, Tell)>) {
+fn stored(me: usize, sender: usize) -> (Causal, MessageId, Vec<(Whom, CausalReport)>) {
     let epoch = Epoch { number: 1, voters: [0, 1, 2].map(id).into() };
     let mut machine = Causal::new(id(me), epoch, CausalMemory::default(), Instant(0));
     let name = MessageId { sender: id(sender), channel: Channel::Causal, sequence: 1 };
     let (frontier, media_type, body) = (Frontier::default(), "text/plain".into(), Body::of(vec![]));
     let message = Message { id: name, frontier, media_type, body, sent: WallTime(0) };
     let mut out = Vec::new();
-    machine.on_tell(Instant(0), id(sender), Tell { epoch: 1, messages: vec![message], ..Tell::default() }, &mut out);
+    machine.on_report(Instant(0), id(sender), CausalReport { epoch: 1, messages: vec![message], ..CausalReport::default() }, &mut out);
     machine.on_persisted(&mut out);
-    (machine, name, tells(out))
+    (machine, name, reports_in(out))
 }
 
-fn tells(out: Vec<CausalEffect>) -> Vec<(Whom, Tell)> {
-    out.into_iter().filter_map(|effect| if let CausalEffect::Tell(whom, tell) = effect { Some((whom, tell)) } else { None }).collect()
+fn reports_in(out: Vec<CausalEffect>) -> Vec<(Whom, CausalReport)> {
+    out.into_iter().filter_map(|effect| if let CausalEffect::Send(whom, report) = effect { Some((whom, report)) } else { None }).collect()
 }
 
 #[test]
 fn a_voters_word_goes_to_those_who_do_not_vote_too_and_to_the_sender() {
-    let (_, name, told) = stored(0, 7);
-    let word = Tell { epoch: 1, holds: vec![name], ..Tell::default() };
-    assert!(told.contains(&(Whom::Node(id(7)), word)), "it waits for a majority's word");
+    let (_, name, reports) = stored(0, 7);
+    let word = CausalReport { epoch: 1, holds: vec![name], ..CausalReport::default() };
+    assert!(reports.contains(&(Whom::Node(id(7)), word)), "it waits for a majority's word");
     assert!(
-        told.iter().any(|(whom, tell)| *whom == Whom::Learners && tell.messages.len() == 1),
+        reports.iter().any(|(whom, report)| *whom == Whom::Learners && report.messages.len() == 1),
         "who may not have heard of it gets it with that"
     );
-    let (_, _, told) = stored(7, 1);
-    assert!(told.iter().all(|(whom, _)| *whom == Whom::Rumor), "a learner has no word to give: {told:?}");
+    let (_, _, reports) = stored(7, 1);
+    assert!(reports.iter().all(|(whom, _)| *whom == Whom::Rumor), "a learner has no word to give: {reports:?}");
 }
 
 #[test]
@@ -324,14 +324,15 @@ fn what_was_withheld_is_told_as_soon_as_the_silence_ends() {
     let (now, mut out) = (Instant(1), Vec::new());
     let name = machine.on_local("text/plain".into(), Body::of(b"hello".to_vec()), WallTime(0), now, &mut out).expect("there is room");
     machine.on_persisted(&mut out);
-    let asked = Tell { epoch: 1, lacks: vec![name], ..Tell::default() };
-    machine.on_tell(now, id(1), asked, &mut out);
-    assert_eq!(tells(std::mem::take(&mut out)), vec![], "nor to one who knows the name");
+    let asked = CausalReport { epoch: 1, lacks: vec![name], ..CausalReport::default() };
+    machine.on_report(now, id(1), asked, &mut out);
+    assert_eq!(reports_in(std::mem::take(&mut out)), vec![], "nor to one who knows the name");
     machine.speak(now, &mut out);
-    let told = tells(out);
+    let reports = reports_in(out);
     for voter in [id(1), id(2)] {
-        let whole = |(whom, tell): &(Whom, Tell)| *whom == Whom::Node(voter) && tell.messages.iter().any(|message| message.id == name);
-        assert!(told.iter().any(whole), "{told:?}");
+        let whole =
+            |(whom, report): &(Whom, CausalReport)| *whom == Whom::Node(voter) && report.messages.iter().any(|message| message.id == name);
+        assert!(reports.iter().any(whole), "{reports:?}");
     }
 }
 
@@ -341,21 +342,21 @@ fn what_does_not_fit_into_one_call_is_sent_at_the_next_retransmission() {
     let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
     let (mut now, mut out) = (Instant(1), Vec::new());
     let body = || Body::of(vec![b'x'; crate::log::message::MAX_BODY]);
-    let count = 3 * TOLD_BUDGET / crate::log::message::MAX_BODY;
+    let count = 3 * REPORT_BUDGET / crate::log::message::MAX_BODY;
     for _ in 0..count {
         machine.on_local("text/plain".into(), body(), WallTime(0), now, &mut out).expect("there is room");
         machine.on_persisted(&mut out);
     }
-    let mut told = BTreeSet::new();
+    let mut reports = BTreeSet::new();
     let mut looks = 0;
-    while told.len() < count {
+    while reports.len() < count {
         out.clear();
         now = machine.deadline().expect("they are pending");
         machine.on_deadline(now, &mut out);
         let again: Vec<MessageId> =
-            tells(std::mem::take(&mut out)).iter().flat_map(|(_, tell)| tell.messages.iter().map(|message| message.id)).collect();
+            reports_in(std::mem::take(&mut out)).iter().flat_map(|(_, report)| report.messages.iter().map(|message| message.id)).collect();
         looks += u32::from(!again.is_empty());
-        assert!(again.into_iter().all(|id| told.insert(id)), "each once before any again");
+        assert!(again.into_iter().all(|id| reports.insert(id)), "each once before any again");
     }
     assert_eq!(looks, 3);
     assert!(now.since(Instant(1)) < 2 * RETRANSMISSION);
@@ -367,15 +368,15 @@ fn only_what_was_told_a_while_ago_is_told_again() {
     let mut again = |at: Instant| {
         let mut out = Vec::new();
         machine.on_deadline(at, &mut out);
-        tells(out)
+        reports_in(out)
     };
     assert_eq!(again(Instant(0) + RETRANSMISSION / 2), [], "it is on its way");
-    let told = again(Instant(0) + RETRANSMISSION);
-    let to = |whom: Whom| told.iter().filter(|(told, _)| *told == whom).map(|(_, tell)| tell.clone()).next();
+    let reports = again(Instant(0) + RETRANSMISSION);
+    let to = |whom: Whom| reports.iter().filter(|(to, _)| *to == whom).map(|(_, report)| report.clone()).next();
     for voter in [1, 2] {
-        assert_eq!(to(Whom::Node(id(voter))).map(|tell| tell.messages.len()), Some(1));
+        assert_eq!(to(Whom::Node(id(voter))).map(|report| report.messages.len()), Some(1));
     }
-    assert_eq!(to(Whom::AFew).map(|tell| tell.holds), Some(vec![name]), "perhaps they reach who is not reached from here");
+    assert_eq!(to(Whom::AFew).map(|report| report.holds), Some(vec![name]), "perhaps they reach who is not reached from here");
     assert_eq!(again(Instant(0) + RETRANSMISSION + RETRANSMISSION / 2), []);
 }
 
@@ -397,9 +398,14 @@ fn stranded(senders: u64) -> Vec<Message> {
 fn messages_that_wait_for_one_that_never_comes_take_nobodys_place() {
     let epoch = Epoch { number: 1, voters: [0, 1, 2].map(id).into() };
     let (mut machine, mut out) = (Causal::new(id(0), epoch, CausalMemory::default(), Instant(0)), Vec::new());
-    for messages in stranded(20_000).chunks(MAX_TOLD) {
+    for messages in stranded(20_000).chunks(MAX_REPORTED) {
         let holds = messages.iter().map(|message| message.id).collect();
-        machine.on_tell(Instant(0), id(7), Tell { epoch: 1, messages: messages.to_vec(), holds, ..Tell::default() }, &mut out);
+        machine.on_report(
+            Instant(0),
+            id(7),
+            CausalReport { epoch: 1, messages: messages.to_vec(), holds, ..CausalReport::default() },
+            &mut out,
+        );
         machine.check();
     }
     assert!(
@@ -415,7 +421,7 @@ fn messages_that_wait_for_one_that_never_comes_take_nobodys_place() {
         frontier: Frontier::default(),
         ..stranded(1).remove(0)
     };
-    machine.on_tell(Instant(0), id(1), Tell { epoch: 1, messages: vec![theirs.clone()], ..Tell::default() }, &mut out);
+    machine.on_report(Instant(0), id(1), CausalReport { epoch: 1, messages: vec![theirs.clone()], ..CausalReport::default() }, &mut out);
     assert!(machine.known(theirs.id).is_some(), "and another node's, however many there are of this one's clients");
     machine.on_deadline(Instant(0) + NAME_KEPT, &mut out);
     assert_eq!(machine.names, 0, "names without messages are forgotten");
@@ -448,8 +454,13 @@ fn however_many_senders_there_are_the_next_message_can_name_what_comes_before_it
 fn what_waits_for_nothing_but_its_majority_is_taken_by_a_node_that_is_full() {
     let epoch = Epoch { number: 1, voters: [0, 1, 2].map(id).into() };
     let (mut machine, mut out) = (Causal::new(id(0), epoch, CausalMemory::default(), Instant(0)), vec![]);
-    let mut tell = |message: &Message| {
-        machine.on_tell(Instant(0), id(1), Tell { epoch: 1, messages: vec![message.clone()], ..Tell::default() }, &mut out);
+    let mut report = |message: &Message| {
+        machine.on_report(
+            Instant(0),
+            id(1),
+            CausalReport { epoch: 1, messages: vec![message.clone()], ..CausalReport::default() },
+            &mut out,
+        );
         machine.known(message.id).is_some()
     };
     let great = Body::of(vec![b'x'; crate::log::message::MAX_BODY]);
@@ -457,9 +468,9 @@ fn what_waits_for_nothing_but_its_majority_is_taken_by_a_node_that_is_full() {
         let first = first_of(1, &[]);
         Message { id: MessageId { sequence, ..first.id }, body: great.clone(), ..first }
     };
-    let taken = (1..).take_while(|sequence| tell(&of_one(*sequence))).count();
+    let taken = (1..).take_while(|sequence| report(&of_one(*sequence))).count();
     assert_eq!(taken, MAX_PENDING_BYTES / of_one(1).length() + 1);
-    assert!(!tell(&first_of(2, &[of_one(1).id])), "it waits for another");
-    assert!(tell(&first_of(3, &[])));
+    assert!(!report(&first_of(2, &[of_one(1).id])), "it waits for another");
+    assert!(report(&first_of(3, &[])));
     machine.check();
 }

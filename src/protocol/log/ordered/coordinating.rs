@@ -36,7 +36,7 @@ pub(super) struct Coordinator {
     /// too.
     decided: u64,
     /// The last decided slot, until its Commit is sent; and how long the Commit waits for an Update to go along with.
-    pub(super) untold: Option<(u64, Instant)>,
+    pub(super) unannounced: Option<(u64, Instant)>,
     /// The voters that could not vote on the present step yet, and when to ask each again.
     pub(super) lagging: BTreeMap<NodeId, Instant>,
     /// When the present Start or Update was sent.
@@ -123,7 +123,7 @@ impl Ordered {
         let (slot, batch) = (*slot, batch.clone());
         self.step = self.step.max(now.since(coordinator.asked));
         // Readers and writers at other nodes wait for the Commit of outcomes.
-        coordinator.untold = Some((slot, now + if batch.outcomes().is_some() { Duration::ZERO } else { COMMIT_DELAY }));
+        coordinator.unannounced = Some((slot, now + if batch.outcomes().is_some() { Duration::ZERO } else { COMMIT_DELAY }));
         if batch.next_epoch(&self.epoch).is_some() {
             // Send the Commit now, so that a voter that loses its vote gets it too.
             self.send_commit(out);
@@ -138,7 +138,7 @@ impl Ordered {
     /// A Commit is piggybacked on the next Update, or sent alone if no Update follows within `COMMIT_DELAY`.
     pub(super) fn send_commit(&mut self, out: &mut Vec<OrderedEffect>) {
         let Some(coordinator) = &mut self.coordinator else { return };
-        let Some((slot, _)) = coordinator.untold.take() else { return };
+        let Some((slot, _)) = coordinator.unannounced.take() else { return };
         let ballot = coordinator.ballot;
         out.extend(self.epoch.others(self.me).into_iter().map(|voter| OrderedEffect::Ask(voter, Step::Commit { ballot, slot })));
     }
@@ -165,7 +165,7 @@ impl Ordered {
         let phase = Phase::Starting(BTreeSet::new());
         let (epoch, reported, decided) = (self.epoch.number, BTreeMap::new(), self.decided);
         let (lagging, until) = (BTreeMap::new(), now + MAX_ELECTION_TIMEOUT);
-        self.coordinator = Some(Coordinator { ballot, epoch, phase, reported, decided, untold: None, lagging, asked: now, until });
+        self.coordinator = Some(Coordinator { ballot, epoch, phase, reported, decided, unannounced: None, lagging, asked: now, until });
         (self.seen, self.promised, self.followed, self.ballot_at) = (Some(ballot), Some(ballot), None, None);
         self.own_slots = 0;
         self.transaction.on_signal(Signal::StartTransactionSent, now);
@@ -221,7 +221,7 @@ impl Ordered {
     pub(super) fn propose(&mut self, now: Instant, batch: Batch, out: &mut Vec<OrderedEffect>) {
         let Some(coordinator) = &mut self.coordinator else { return };
         let (ballot, slot) = (coordinator.ballot, self.decided + 1);
-        let commit = coordinator.untold.take().is_some_and(|(untold, _)| untold + 1 == slot);
+        let commit = coordinator.unannounced.take().is_some_and(|(unannounced, _)| unannounced + 1 == slot);
         coordinator.phase = Phase::Updating { slot, batch: batch.clone(), received: BTreeSet::new() };
         (coordinator.asked, coordinator.until) = (now, now + self.silence.max(self.step) * 2);
         coordinator.lagging.clear();
@@ -262,8 +262,8 @@ impl Ordered {
         self.transaction.on_signal(Signal::RollbackSent, now);
         // If the ballot is not on disk yet, no other node has heard of it.
         let unheard = matches!(&coordinator.phase, Phase::Starting(confirmed) if !confirmed.contains(&self.me));
-        let told = self.epoch.others(self.me).into_iter().filter(|_| !unheard);
-        out.extend(told.map(|voter| OrderedEffect::Ask(voter, Step::Rollback { ballot })));
+        let receivers = self.epoch.others(self.me).into_iter().filter(|_| !unheard);
+        out.extend(receivers.map(|voter| OrderedEffect::Ask(voter, Step::Rollback { ballot })));
         self.silence = (self.silence * 2).min(MAX_ELECTION_TIMEOUT);
         (self.heard, self.ballot_at) = (now, None);
         self.hand_over_anew(now);

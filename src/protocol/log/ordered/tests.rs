@@ -33,7 +33,7 @@ struct Place {
     unsynced: VecDeque<LogChange>,
     /// Which node waits for the answer to each call.
     asked: BTreeMap<u64, usize>,
-    told: u64,
+    reported: u64,
 }
 
 struct Net {
@@ -59,7 +59,7 @@ impl Net {
             own: vec![],
             unsynced: VecDeque::new(),
             asked: BTreeMap::new(),
-            told: 0,
+            reported: 0,
         };
         let mut net = Self {
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -81,7 +81,7 @@ impl Net {
         for message in here.own.clone() {
             machine.on_message(message, self.now);
         }
-        here.told = here.disk.decided;
+        here.reported = here.disk.decided;
         here.machine = Some(machine);
     }
 
@@ -135,9 +135,9 @@ impl Net {
             OrderedEffect::Skipping(_) | OrderedEffect::Skipped(_) => panic!("no slot of messages is ever skipped"),
             OrderedEffect::Decided(slot, batch) => {
                 let here = &mut self.places[from];
-                assert_eq!(slot, here.told + 1, "each slot is reported once, in order");
+                assert_eq!(slot, here.reported + 1, "each slot is reported once, in order");
                 assert_eq!(here.log.get(&slot), Some(&batch), "and durable by then");
-                here.told = slot;
+                here.reported = slot;
             }
             OrderedEffect::HandOver(to, messages) => {
                 self.parcels.push(Parcel::Messages { from, to: self.place_of(to), messages });
@@ -483,9 +483,9 @@ fn a_message_that_cannot_be_ordered_ends_where_its_sender_does() {
 
 #[test]
 fn under_one_name_the_message_counts_that_its_sender_brings() {
-    let [told, said] = [b"told", b"said"].map(|body| Message { body: Body::of(body.to_vec()), ..message(7, Channel::Ordered, 2, &[]) });
+    let [reported, said] = [b"told", b"said"].map(|body| Message { body: Body::of(body.to_vec()), ..message(7, Channel::Ordered, 2, &[]) });
     let mut machine = Ordered::new(id(0), Epoch { number: 1, voters: (0..3).map(id).collect() }, Remembered::default(), Instant(0));
-    for (from, message, kept) in [(2, &told, &told), (7, &said, &said), (2, &told, &said)] {
+    for (from, message, kept) in [(2, &reported, &reported), (7, &said, &said), (2, &reported, &said)] {
         assert!(machine.on_guest(id(from), message.clone(), Instant(0)));
         machine.check();
         assert_eq!(machine.known(message.id), Some(kept));

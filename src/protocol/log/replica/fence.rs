@@ -66,7 +66,7 @@ pub(super) struct Speech {
 impl Speech {
     /// What a node withholds after a start, and the stored messages that go to the channels.
     pub(super) fn new(me: NodeId, remembered: &Remembered) -> (Self, Vec<Message>) {
-        let (withheld, told): (Vec<Message>, Vec<Message>) =
+        let (withheld, published): (Vec<Message>, Vec<Message>) =
             remembered.kept.iter().cloned().partition(|message| remembered.withheld.contains(&message.id));
         // Another message may have been delivered under the name of a withheld one. Then the name belongs to the
         // delivered message.
@@ -79,7 +79,7 @@ impl Speech {
         let again = again.into();
         let (ordered, causal): (Vec<Message>, Vec<Message>) = own.into_iter().partition(|message| message.id.channel == Channel::Ordered);
         let withheld = ordered.iter().chain(&causal).map(|message| message.id).collect();
-        (Self { silent: true, releasing: false, withheld, ordered, again, renamed: None }, told.into_iter().chain(causal).collect())
+        (Self { silent: true, releasing: false, withheld, ordered, again, renamed: None }, published.into_iter().chain(causal).collect())
     }
 
     /// The number of the last withheld ordered message.

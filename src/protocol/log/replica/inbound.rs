@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::routing::told_directly;
+use super::routing::notified_directly;
 use super::{Effect, FAN_OUT, LogPurpose, Network, Replica, Then, World};
 use crate::calls::PeerCall;
-use crate::log::causal::{TOLD_BUDGET, Tell};
+use crate::log::causal::{CausalReport, REPORT_BUDGET};
 use crate::log::message::MessageId;
 use crate::log::ordered::{Step, Vote};
 use crate::log::rpc::{Ask, LogAnswer, LogCall, News, Piece};
@@ -46,14 +46,14 @@ impl Replica {
             return Ok(());
         }
         let answer = match said.ask {
-            Ask::Tell(news) => {
+            Ask::News(news) => {
                 // News that waited before this call goes in a call of its own, and the other node reacts in the
                 // answer to that. If the news went in the answer to this call, the reaction would cost another call.
                 let waiting = self.send_queue.take(from);
                 self.on_news(world, from, news, out);
-                let answer = Tell { epoch: self.causal.epoch().number, ..self.send_queue.take(from) };
-                self.tell(from, waiting);
-                Some(LogAnswer::Told(answer))
+                let answer = CausalReport { epoch: self.causal.epoch().number, ..self.send_queue.take(from) };
+                self.send_report(from, waiting);
+                Some(LogAnswer::Report(answer))
             }
             Ask::Step(Step::Start { slot, .. } | Step::Update { slot, .. }) if self.abstains() || self.is_swamped() => {
                 if slot > self.ordered.decided() + 1 && !self.is_silent() {
@@ -123,8 +123,8 @@ impl Replica {
         match (purpose, answer) {
             (LogPurpose::News, answer) => {
                 self.send_queue.on_ended(from);
-                if let Some(LogAnswer::Told(tell)) = answer {
-                    self.on_news(world, from, News { tell, slots: BTreeMap::new() }, out);
+                if let Some(LogAnswer::Report(report)) = answer {
+                    self.on_news(world, from, News { report, slots: BTreeMap::new() }, out);
                 }
             }
             (LogPurpose::Step, Some(LogAnswer::Vote(vote) | LogAnswer::VoteAtReserve(vote))) => {
@@ -170,44 +170,44 @@ impl Replica {
     }
 
     pub(super) fn on_news(&mut self, world: &mut World<'_>, from: NodeId, news: News, out: &mut Vec<Effect>) {
-        let News { mut tell, slots } = news;
-        tell.messages.retain(|message| self.lift_fence(message.id.sender, world.network));
+        let News { mut report, slots } = news;
+        report.messages.retain(|message| self.lift_fence(message.id.sender, world.network));
         for (slot, batch) in slots {
             if slot > self.ordered.decided() + 1 || self.is_swamped() {
                 self.asking.on_ahead(from);
             } else if slot > self.ordered.decided() {
                 // This slot is new here, so this node passes it on once.
-                let peers = if told_directly(world, &batch).is_some() { vec![] } else { world.network.few(FAN_OUT, world.rng) };
+                let peers = if notified_directly(world, &batch).is_some() { vec![] } else { world.network.few(FAN_OUT, world.rng) };
                 for peer in peers.into_iter().filter(|peer| *peer != from) {
                     self.send_queue.decided(peer, slot, &batch);
                 }
                 self.on_piece(world, Piece::Slot(slot, batch), out);
             }
         }
-        if tell.epoch > self.causal.epoch().number {
+        if report.epoch > self.causal.epoch().number {
             self.asking.on_ahead(from);
         }
-        self.give_delivered(world, from, &tell.lacks);
+        self.give_delivered(world, from, &report.lacks);
         let mut effects = Vec::new();
-        self.causal.on_tell(world.now.instant, from, tell, &mut effects);
+        self.causal.on_report(world.now.instant, from, report, &mut effects);
         self.route_causal(world, effects, Some(from), out);
     }
 
     /// Sends another node the messages that it lacks and this node has delivered. The channel no longer has them.
     fn give_delivered(&mut self, world: &World<'_>, to: NodeId, lacks: &[MessageId]) {
-        let mut given = Tell { epoch: self.causal.epoch().number, ..Tell::default() };
+        let mut given = CausalReport { epoch: self.causal.epoch().number, ..CausalReport::default() };
         let mut bytes = 0;
         for id in lacks.iter().filter(|id| self.causal.is_delivered(**id)) {
             // If the disk cannot be read, the next write fails too and stops the core.
             let Ok(Some(message)) = world.store.message(*id) else { continue };
             bytes += message.length();
-            if bytes > TOLD_BUDGET && !given.messages.is_empty() {
+            if bytes > REPORT_BUDGET && !given.messages.is_empty() {
                 break;
             }
             given.messages.push(message);
             given.delivered.push(*id);
         }
-        self.tell(to, given);
+        self.send_report(to, given);
     }
 
     /// Takes a piece of another node's log. Returns whether it brought anything new.

@@ -92,8 +92,8 @@ impl Replica {
     /// This node's own undelivered messages, including those of earlier keys and those on their way to the disk.
     pub(super) fn own(&self) -> impl Iterator<Item = &Message> {
         let stored = self.disk.iter().filter_map(|then| if let Then::OwnOrdered(message) = then { Some(message) } else { None });
-        let untold = stored.filter(|message| !self.is_told(message.id));
-        self.in_channels().filter(|message| self.owner.said(message.id)).chain(self.speech.messages()).chain(untold)
+        let unpublished = stored.filter(|message| !self.is_published(message.id));
+        self.in_channels().filter(|message| self.owner.said(message.id)).chain(self.speech.messages()).chain(unpublished)
     }
 
     pub(super) fn on_head(&mut self, world: &World<'_>, from: NodeId, head: Head, out: &mut Vec<Effect>) {

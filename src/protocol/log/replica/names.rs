@@ -94,19 +94,19 @@ mod tests {
         let (first, before) = names.next();
         assert_eq!((first.sequence, before, names.may_send(first)), (1, None, false), "the first one waits for the disk");
         names.on_durable(first);
-        let told: Vec<u64> = (0..2 * MAX_AHEAD_OF_DISK)
+        let published: Vec<u64> = (0..2 * MAX_AHEAD_OF_DISK)
             .map(|_| names.next().0)
             .collect::<Vec<_>>()
             .into_iter()
             .filter(|id| names.may_send(*id))
             .map(|id| id.sequence)
             .collect();
-        assert_eq!(told, (2..=1 + MAX_AHEAD_OF_DISK).collect::<Vec<_>>());
+        assert_eq!(published, (2..=1 + MAX_AHEAD_OF_DISK).collect::<Vec<_>>());
         // Whichever of them the disk has.
         for remembered in [1, 2, 1 + MAX_AHEAD_OF_DISK] {
             let mut again = MessageNames::new(node(1), remembered);
             let (next, before) = again.next();
-            assert!(told.iter().all(|told| *told < next.sequence));
+            assert!(published.iter().all(|published| *published < next.sequence));
             assert_eq!(before.map(|before| before.sequence), Some(remembered));
             assert_eq!((again.may_send(next), again.next().1), (false, None), "or a second crash would forget it too");
         }

@@ -10,7 +10,7 @@
 //!    dependencies are delivered. At most [`MAX_WAITING`] messages are queued for all nodes of one guest together.
 
 use super::Replica;
-use crate::log::causal::Tell;
+use crate::log::causal::CausalReport;
 use crate::log::message::Message;
 use crate::log::rpc::{Ask, Known, LogAnswer, News};
 use crate::model::horizon::MODEST;
@@ -26,7 +26,7 @@ impl Replica {
         match ask {
             Ask::UpdateMe(_) | Ask::Link(_) => Some(ask),
             Ask::Versions(known) => Some(Ask::Versions(self.no_farther(known))),
-            Ask::Tell(news) => Some(Ask::Tell(News { tell: self.only_lacks(news.tell), ..News::default() })),
+            Ask::News(news) => Some(Ask::News(News { report: self.only_lacks(news.report), ..News::default() })),
             Ask::HandOver(messages) => Some(Ask::HandOver(self.orderable(messages, is_its))),
             Ask::Step(_) | Ask::Promote(_) | Ask::Seal(_) => None,
         }
@@ -34,12 +34,12 @@ impl Replica {
 
     /// The harmless part of a reader's answer.
     pub(crate) fn answer_of_reader(&self, answer: LogAnswer) -> Option<LogAnswer> {
-        let LogAnswer::Told(tell) = answer else { return None };
-        Some(LogAnswer::Told(self.only_lacks(tell)))
+        let LogAnswer::Report(report) = answer else { return None };
+        Some(LogAnswer::Report(self.only_lacks(report)))
     }
 
-    fn only_lacks(&self, tell: Tell) -> Tell {
-        Tell { epoch: self.epoch().number, lacks: tell.lacks, ..Tell::default() }
+    fn only_lacks(&self, report: CausalReport) -> CausalReport {
+        CausalReport { epoch: self.epoch().number, lacks: report.lacks, ..CausalReport::default() }
     }
 
     /// How far a reader is, without what would make this node ask it for more.

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{Effect, FAN_OUT, LogPurpose, Replica, TOLD_DIRECTLY, Then, World};
-use crate::log::causal::{self, Causal, Tell, Whom};
+use super::{Effect, FAN_OUT, LogPurpose, MAX_NOTIFIED, Replica, Then, World};
+use crate::log::causal::{self, Causal, CausalReport, Whom};
 use crate::log::disk::LogChange;
 use crate::log::message::MessageId;
 use crate::log::ordered::{self, Batch, Ordered, Ready};
@@ -13,15 +13,15 @@ use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
 /// The nodes that the coordinator itself tells of a slot; `None` if the slot spreads as a rumor.
-pub(super) fn told_directly(world: &World<'_>, batch: &Batch) -> Option<Vec<NodeId>> {
-    batch.outcomes().and_then(|_| world.network.all(TOLD_DIRECTLY))
+pub(super) fn notified_directly(world: &World<'_>, batch: &Batch) -> Option<Vec<NodeId>> {
+    batch.outcomes().and_then(|_| world.network.all(MAX_NOTIFIED))
 }
 
 impl Replica {
-    pub(super) fn tell(&mut self, node: NodeId, tell: Tell) {
-        if tell != (Tell { epoch: tell.epoch, ..Tell::default() }) {
-            let first = tell.messages.iter().any(|message| message.id.sender == self.me) && self.causal.epoch().voters.contains(&node);
-            self.send_queue.tell(node, tell);
+    pub(super) fn send_report(&mut self, node: NodeId, report: CausalReport) {
+        if report != (CausalReport { epoch: report.epoch, ..CausalReport::default() }) {
+            let first = report.messages.iter().any(|message| message.id.sender == self.me) && self.causal.epoch().voters.contains(&node);
+            self.send_queue.push_report(node, report);
             if first {
                 self.send_queue.hurry(node);
             }
@@ -82,11 +82,11 @@ impl Replica {
                     self.persist(vec![LogChange::Deliver(place, message)], Then::Causal(Some(place)), out);
                 }
                 causal::CausalEffect::Accepted(id) => self.accepted(id, out),
-                causal::CausalEffect::Tell(Whom::Node(node), tell) => self.tell(node, tell),
-                causal::CausalEffect::Tell(whom, tell) => {
-                    let senders: BTreeSet<NodeId> = tell.messages.iter().map(|message| message.id.sender).collect();
+                causal::CausalEffect::Send(Whom::Node(node), report) => self.send_report(node, report),
+                causal::CausalEffect::Send(whom, report) => {
+                    let senders: BTreeSet<NodeId> = report.messages.iter().map(|message| message.id.sender).collect();
                     let others = self.meant(world, whom).into_iter().filter(|node| Some(*node) != said && !senders.contains(node));
-                    others.for_each(|node| self.tell(node, tell.clone()));
+                    others.for_each(|node| self.send_report(node, report.clone()));
                 }
             }
         }
@@ -99,10 +99,10 @@ impl Replica {
             Whom::Node(node) => vec![node],
             Whom::AFew => world.network.few(FAN_OUT, world.rng),
             Whom::Learners => {
-                let all = world.network.all(TOLD_DIRECTLY).unwrap_or_default();
+                let all = world.network.all(MAX_NOTIFIED).unwrap_or_default();
                 all.into_iter().filter(|node| !voters.contains(node)).collect()
             }
-            Whom::Rumor if world.network.all(TOLD_DIRECTLY).is_some() => vec![],
+            Whom::Rumor if world.network.all(MAX_NOTIFIED).is_some() => vec![],
             Whom::Rumor => world.network.next(FAN_OUT),
         }
     }
@@ -131,7 +131,7 @@ impl Replica {
     pub(super) fn on_decided(&mut self, world: &mut World<'_>, slot: u64, batch: &Batch, out: &mut Vec<Effect>) {
         self.on_durable(slot);
         if self.ordered.is_coordinator() {
-            let mut learners = told_directly(world, batch).unwrap_or_else(|| world.network.few(FAN_OUT, world.rng));
+            let mut learners = notified_directly(world, batch).unwrap_or_else(|| world.network.few(FAN_OUT, world.rng));
             // The clients of these nodes wait for the slot.
             learners.extend(batch.outcomes().into_iter().flat_map(|_| batch.senders()).collect::<BTreeSet<_>>());
             for peer in learners.into_iter().filter(|peer| !self.causal.epoch().voters.contains(peer)) {

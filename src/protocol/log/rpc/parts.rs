@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::{Ask, Holdings, Known, LogAnswer, MAX_PIECES, MAX_SLOTS, News, Piece, Traces, Update, UpdateMe};
-use crate::log::causal::{MAX_PENDING, MAX_TOLD, Tell};
+use crate::log::causal::{CausalReport, MAX_PENDING, MAX_REPORTED};
 use crate::log::epoch::MAX_VOTERS;
 use crate::log::message::{Channel, MAX_SENDERS, Message, MessageError, MessageId};
 use crate::log::ordered::{Accepted, Ballot, Batch, Entry, MAX_AHEAD, MAX_BATCH, Step, Vote};
@@ -74,10 +74,10 @@ impl Ask {
     /// Passes every part to `see`, until that returns an error.
     pub fn each<E>(&self, see: See<'_, E>) -> Result<(), E> {
         match self {
-            Self::Tell(News { tell, slots }) => {
+            Self::News(News { report, slots }) => {
                 see(Part::List(slots.len(), MAX_SLOTS))?;
                 slots.iter().try_for_each(|(slot, batch)| each_of_batch(*slot, batch, see))?;
-                each_told(tell, see)
+                each_reported(report, see)
             }
             Self::Step(Step::Start { ballot, slot } | Step::Commit { ballot, slot }) => {
                 see(Part::Ballot(*ballot))?;
@@ -113,7 +113,7 @@ impl LogAnswer {
     /// Passes every part to `see`, until that returns an error.
     pub fn each<E>(&self, see: See<'_, E>) -> Result<(), E> {
         match self {
-            Self::Told(tell) => each_told(tell, see),
+            Self::Report(report) => each_reported(report, see),
             Self::Vote(vote) | Self::VoteAtReserve(vote) => each_of_vote(vote, see),
             Self::Versions(known) => each_known(known, see),
             Self::Update(Update { pieces, next }) => {
@@ -172,11 +172,11 @@ fn each_name<E>(names: &[MessageId], most: usize, see: See<'_, E>) -> Result<(),
     names.iter().try_for_each(|id| see(Part::Name(*id)))
 }
 
-fn each_told<E>(tell: &Tell, see: See<'_, E>) -> Result<(), E> {
-    let Tell { epoch, messages, holds, delivered, lacks } = tell;
+fn each_reported<E>(report: &CausalReport, see: See<'_, E>) -> Result<(), E> {
+    let CausalReport { epoch, messages, holds, delivered, lacks } = report;
     see(Part::Number(*epoch))?;
-    [holds, delivered, lacks].into_iter().try_for_each(|names| each_name(names, MAX_TOLD, see))?;
-    see(Part::List(messages.len(), MAX_TOLD))?;
+    [holds, delivered, lacks].into_iter().try_for_each(|names| each_name(names, MAX_REPORTED, see))?;
+    see(Part::List(messages.len(), MAX_REPORTED))?;
     messages.iter().try_for_each(|message| see(Part::Message(Channel::Causal, message)))
 }
 
@@ -224,18 +224,18 @@ mod tests {
     fn no_machine_of_one_channel_hears_a_name_of_the_other() {
         let [causal, ordered] = [Channel::Causal, Channel::Ordered].map(|channel| message(1, channel, 1, &[]));
         let ask = |ask: Ask| ask.validate(Horizon::at(NOW));
-        let tell = |tell| ask(Ask::Tell(News { tell, slots: BTreeMap::new() }));
+        let report = |report| ask(Ask::News(News { report, slots: BTreeMap::new() }));
         let wrong = Err(MessageError::WrongChannel);
-        assert_eq!(tell(Tell { messages: vec![causal.clone()], holds: vec![causal.id], ..Tell::default() }), Ok(()));
-        assert_eq!(tell(Tell { messages: vec![ordered.clone()], ..Tell::default() }), wrong);
-        assert_eq!(tell(Tell { holds: vec![ordered.id], ..Tell::default() }), wrong);
-        assert_eq!(tell(Tell { delivered: vec![ordered.id], ..Tell::default() }), wrong);
-        assert_eq!(tell(Tell { lacks: vec![ordered.id], ..Tell::default() }), wrong);
+        assert_eq!(report(CausalReport { messages: vec![causal.clone()], holds: vec![causal.id], ..CausalReport::default() }), Ok(()));
+        assert_eq!(report(CausalReport { messages: vec![ordered.clone()], ..CausalReport::default() }), wrong);
+        assert_eq!(report(CausalReport { holds: vec![ordered.id], ..CausalReport::default() }), wrong);
+        assert_eq!(report(CausalReport { delivered: vec![ordered.id], ..CausalReport::default() }), wrong);
+        assert_eq!(report(CausalReport { lacks: vec![ordered.id], ..CausalReport::default() }), wrong);
         assert_eq!(ask(Ask::HandOver(vec![ordered.clone()])), Ok(()));
         assert_eq!(ask(Ask::HandOver(vec![causal.clone()])), wrong);
         let slots = |message| BTreeMap::from([(1, Batch::of(vec![Entry::Message(message)]))]);
-        assert_eq!(ask(Ask::Tell(News { tell: Tell::default(), slots: slots(causal.clone()) })), wrong);
-        assert_eq!(ask(Ask::Tell(News { tell: Tell::default(), slots: slots(ordered.clone()) })), Ok(()));
+        assert_eq!(ask(Ask::News(News { report: CausalReport::default(), slots: slots(causal.clone()) })), wrong);
+        assert_eq!(ask(Ask::News(News { report: CausalReport::default(), slots: slots(ordered.clone()) })), Ok(()));
         let answer = |answer: LogAnswer| answer.validate(Horizon::at(NOW));
         let page = |piece| answer(LogAnswer::Update(Update { pieces: vec![piece], next: None }));
         assert_eq!(page(Piece::Message(causal)), Ok(()));
@@ -249,8 +249,8 @@ mod tests {
         let ballot = Ballot { round: far, node };
         let known = Known { senders: BTreeMap::from([(node, far)]), ..Known::default() };
         for ask in [
-            Ask::Tell(News { tell: Tell { epoch: far, ..Tell::default() }, slots: BTreeMap::new() }),
-            Ask::Tell(News { tell: Tell::default(), slots: BTreeMap::from([(far, Batch::default())]) }),
+            Ask::News(News { report: CausalReport { epoch: far, ..CausalReport::default() }, slots: BTreeMap::new() }),
+            Ask::News(News { report: CausalReport::default(), slots: BTreeMap::from([(far, Batch::default())]) }),
             Ask::Step(Step::Start { ballot, slot: 1 }),
             Ask::Step(Step::Rollback { ballot }),
             Ask::HandOver(vec![message(1, Channel::Ordered, far, &[])]),

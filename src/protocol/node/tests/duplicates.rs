@@ -111,8 +111,8 @@ fn nothing_leaves_under_an_identity_that_was_given_up_and_whoever_waits_is_told(
     assert_eq!(given(&mut node, 9, Input::Tick), []);
 
     let out = given(&mut node, 9, Input::Persisted(persist_id.expect("a write is persisted"), Ok(())));
-    let is_told = |output: &Output| matches!(output, Output::Reply(ClientCall(1), Reply::Write(Ok(written))) if written.copies == 1);
-    assert!(out.iter().any(is_told), "it is durable here: {out:?}");
+    let is_answer = |output: &Output| matches!(output, Output::Reply(ClientCall(1), Reply::Write(Ok(written))) if written.copies == 1);
+    assert!(out.iter().any(is_answer), "it is durable here: {out:?}");
     assert!(out.iter().any(|output| matches!(output, Output::Reply(ClientCall(2), Reply::Introduce(Err(_))))));
     assert!(out.iter().all(|output| matches!(output, Output::Reply(..) | Output::IdentityTaken(_))), "{out:?}");
     assert!(conflict(&out).is_some());

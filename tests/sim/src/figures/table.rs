@@ -19,7 +19,7 @@ impl Table {
     }
 
     /// All lines, and the number of missed goals.
-    pub fn told(self) -> (String, u64) {
+    pub fn finish(self) -> (String, u64) {
         (self.text, self.missed)
     }
 

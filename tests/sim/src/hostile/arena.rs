@@ -180,8 +180,8 @@ impl Arena {
             Output::Join(call, ..) => {
                 let members = self.hosts.iter().enumerate().map(|(host, one)| one.member(host)).collect();
                 let introduction = Introduction { members, founder: number == 0 };
-                let told = self.lie(&introduction).and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or(introduction);
-                self.queue.push_back((number, Input::Joined(call, Ok(told))));
+                let received = self.lie(&introduction).and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or(introduction);
+                self.queue.push_back((number, Input::Joined(call, Ok(received))));
             }
             Output::Persist(persist) => self.hosts[number].disk.queue(Queued::Persist(persist)),
             Output::Inspect(call, hashes) => self.queue.push_back((number, Input::Inspected(call, hashes))),
@@ -231,18 +231,18 @@ impl Arena {
 
     fn answer(&mut self, from: usize, call: PeerCall, answer: Result<Envelope<Answer>, Refusal>) {
         let Some(Asker { host, call, kind }) = self.hosts[from].asked.remove(&call) else { return };
-        let told = match answer {
+        let received = match answer {
             Ok(answer) => {
                 self.survived.believed += 1;
                 let lie = self.lie(&answer);
                 self.survived.lies += u64::from(lie.is_some());
-                let told = lie.map_or(Ok(answer), |json| kind.read_answer(&json));
-                told.map_err(|fault| CallError::Malformed(fault.to_string()))
+                let received = lie.map_or(Ok(answer), |json| kind.read_answer(&json));
+                received.map_err(|fault| CallError::Malformed(fault.to_string()))
             }
             Err(Refusal::Busy { .. }) => Err(CallError::Busy),
             Err(refusal) => Err(CallError::Refused(refusal.to_string())),
         };
-        self.queue.push_back((host, Input::Answered(call, told)));
+        self.queue.push_back((host, Input::Answered(call, received)));
     }
 
     /// Changes every other message on its way. `None` leaves the message as it is.

@@ -79,7 +79,7 @@ impl World {
         let host = &mut self.hosts[number];
         let before = host.disk.put_back(platter);
         let other_key = host.key != key;
-        (host.id, host.key, host.told) = (NodeId::from_public_key(&key.public().0), key, 0);
+        (host.id, host.key, host.announced) = (NodeId::from_public_key(&key.public().0), key, 0);
         let id = host.id;
         self.transcript.name(id, number);
         self.note(Some(number), format_args!("has its disk put back"));
@@ -165,7 +165,7 @@ impl World {
         let host = &mut self.hosts[number];
         let was = host.id;
         host.disk.take_key();
-        (host.key, host.id, host.told) = (key, is, 0);
+        (host.key, host.id, host.announced) = (key, is, 0);
         self.chronicle.on_key(was, is);
         self.transcript.name(is, number);
     }

@@ -9,7 +9,7 @@
 //!    equivocates, sending each victim different versions with the same ids. The checker does not track these blobs,
 //!    but the honest hosts must still converge on them.
 
-use gossip_cdn_protocol::log::causal::Tell;
+use gossip_cdn_protocol::log::causal::CausalReport;
 use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};
 use gossip_cdn_protocol::log::ordered::{self, Ballot, Batch, Step};
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
@@ -235,7 +235,7 @@ impl World {
                     Outcome { request: id, requester: writer, verdict: Verdict::Written { version: Box::new(version), replaced: true } };
                 let batch = Batch::of(vec![ordered::Entry::Outcomes(Outcomes { period, list: vec![outcome] })]);
                 let news = News { slots: [(replica.decided() + 1, batch)].into(), ..News::default() };
-                Request::Log(Box::new(LogCall { log, ask: Ask::Tell(news) }))
+                Request::Log(Box::new(LogCall { log, ask: Ask::News(news) }))
             }
             3 => Request::Pin(PinRequest {
                 log,
@@ -283,11 +283,12 @@ impl World {
         let (slot, epoch, ballot) = (log.decided() + 1, log.epoch(), Ballot { round: number, node: honest });
         let batch = Batch::of(vec![ordered::Entry::Message(forged(Channel::Ordered)?), ordered::Entry::Epoch(epoch.with(adversary))]);
         let ask = match self.rng.random_range(0..9) {
-            0 => Ask::Tell(News { slots: [(slot, batch)].into(), ..News::default() }),
+            0 => Ask::News(News { slots: [(slot, batch)].into(), ..News::default() }),
             1 => {
                 let message = forged(Channel::Causal)?;
-                let tell = Tell { epoch: epoch.number, delivered: vec![message.id], messages: vec![message], ..Tell::default() };
-                Ask::Tell(News { tell, ..News::default() })
+                let report =
+                    CausalReport { epoch: epoch.number, delivered: vec![message.id], messages: vec![message], ..CausalReport::default() };
+                Ask::News(News { report, ..News::default() })
             }
             2 => Ask::Step(Step::Start { ballot, slot }),
             3 => Ask::Step(Step::Update { ballot, slot, batch, commit: true }),

@@ -103,7 +103,7 @@ pub(super) struct Host {
     /// Each record as the core last asked to persist it, until it is durable.
     pub(super) shadow: BTreeMap<RecordKey, Record>,
     /// The greatest incarnation that it has told others.
-    pub(super) told: u64,
+    pub(super) announced: u64,
     /// It sends wrong bytes.
     pub(super) lies: bool,
     /// Its disk is slow.
@@ -170,7 +170,7 @@ impl Host {
             asked: BTreeMap::new(),
             clients: BTreeMap::new(),
             shadow: BTreeMap::new(),
-            told: 0,
+            announced: 0,
             lies: false,
             slow: false,
             full: false,
@@ -298,7 +298,7 @@ impl World {
             credentials: node_credentials,
         };
         let identity = Identity { key: host.key.public(), incarnation };
-        let (told, again, id, generation) = (host.told, host.generation > 1, host.id, host.generation);
+        let (announced, again, id, generation) = (host.announced, host.generation > 1, host.id, host.generation);
         let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());
         match Node::new(config, identity, members, contacts, host.disk.view(), seed, host.now(now)) {
             Ok(mut core) => {
@@ -310,9 +310,10 @@ impl World {
             }
             Err(fault) => self.checker.fail(format!("n{number} cannot start: {fault}")),
         }
-        self.checker.require(incarnation > told, || format!("n{number} starts again as incarnation {incarnation}, which it was before"));
-        let told_before = self.chronicle.on_start(number, &self.hosts[number].disk.log());
-        self.require_of_log(told_before);
+        self.checker
+            .require(incarnation > announced, || format!("n{number} starts again as incarnation {incarnation}, which it was before"));
+        let verdict = self.chronicle.on_start(number, &self.hosts[number].disk.log());
+        self.require_of_log(verdict);
         self.quorums.on_start(id, &self.hosts[number].disk.log());
         self.check_applied(number);
         self.checker.on_issued(id, incarnation);

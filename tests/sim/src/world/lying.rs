@@ -39,7 +39,8 @@ impl World {
             Request::Rumors(rumors) => {
                 self.slander(&mut rumors.members);
                 rumors.members.truncate(MAX_FRESH_MEMBERS);
-                let accused = self.hosts.iter().map(|host| Suspicion { id: host.id, incarnation: host.told, by: self.hosts[number].id });
+                let accused =
+                    self.hosts.iter().map(|host| Suspicion { id: host.id, incarnation: host.announced, by: self.hosts[number].id });
                 rumors.suspicions = accused.collect();
             }
             Request::Records(records) => records.give.clear(),
@@ -93,7 +94,7 @@ impl World {
             Answer::Log(answer) => match &mut **answer {
                 LogAnswer::Versions(Known { slot, .. }) => *slot += self.rng.random_range(1..1000),
                 LogAnswer::Update(update) => update.pieces.truncate(update.pieces.len() / 2),
-                told @ LogAnswer::Told(_) => *told = LogAnswer::Busy,
+                announced @ LogAnswer::Report(_) => *announced = LogAnswer::Busy,
                 LogAnswer::Vote(_)
                 | LogAnswer::VoteAtReserve(_)
                 | LogAnswer::Taken(_)

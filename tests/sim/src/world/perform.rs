@@ -344,10 +344,11 @@ impl World {
         self.check_relays(number, said.members());
         let host = &mut self.hosts[number];
         let (durable, id) = (host.disk.incarnation(), host.id);
-        host.told = host.told.max(incarnation);
+        host.announced = host.announced.max(incarnation);
         let own = said.members().iter().filter(|member| member.id == id);
-        let told = own.map(|member| member.incarnation).max().unwrap_or(incarnation);
-        self.checker.require(told.max(incarnation) <= durable, || format!("n{number} tells incarnation {told} before it is durable"));
+        let announced = own.map(|member| member.incarnation).max().unwrap_or(incarnation);
+        self.checker
+            .require(announced.max(incarnation) <= durable, || format!("n{number} tells incarnation {announced} before it is durable"));
         for ack in &said.acks {
             let host = &self.hosts[number];
             let record = host.core.as_ref().map(|core| host.disk.record(core.records().key(ack.id))).unwrap_or_default();

@@ -14,7 +14,7 @@ fn what_was_told_and_is_forgotten_by_a_crash_is_delivered_under_its_name_and_no_
     net.until("all may vote", |net| (0..3).all(|place| !net.replica(place).is_silent()));
     let first = net.say(2, Channel::Ordered).expect("taken");
     net.until("it is durable", |net| net.histories()[2].contains(&first));
-    let told = net.say(2, Channel::Ordered).expect("taken");
+    let published = net.say(2, Channel::Ordered).expect("taken");
     net.with(2, |replica, world, out| replica.on_deadline(world, out));
     let is_handed_over = |parcel: &Parcel| matches!(parcel, Parcel::Call { from: 2, purpose: LogPurpose::HandOver, .. });
     while let Some(place) = net.parcels.iter().position(is_handed_over) {
@@ -23,11 +23,11 @@ fn what_was_told_and_is_forgotten_by_a_crash_is_delivered_under_its_name_and_no_
     }
     net.hosts[2].unsynced.clear();
     net.crash(2);
-    assert!(LogStore::message(&net.hosts[2].disk.0, told).expect("reads").is_none(), "its disk never had it");
+    assert!(LogStore::message(&net.hosts[2].disk.0, published).expect("reads").is_none(), "its disk never had it");
     net.start(2);
     let next = net.say(2, Channel::Ordered).expect("taken");
-    assert!(next.sequence > told.sequence);
-    let all = BTreeSet::from([first, told, next]);
+    assert!(next.sequence > published.sequence);
+    let all = BTreeSet::from([first, published, next]);
     net.until("all have all three", |net| net.histories().iter().all(|history| *history == all));
 }
 
@@ -108,7 +108,7 @@ fn what_was_withheld_under_an_earlier_key_keeps_to_its_node_whenever_that_is_kil
 }
 
 /// Whether the parcel is a call of host 0 that contains a coordinator's step or one of its own messages.
-fn tells_of_first(parcel: &Parcel) -> bool {
+fn mentions_first(parcel: &Parcel) -> bool {
     let Parcel::Call { from: 0, call, .. } = parcel else { return false };
     let seen =
         call.ask.each(&mut |part| if matches!(part, Part::Message(_, message) if message.id.sender == id(0)) { Err(()) } else { Ok(()) });
@@ -124,7 +124,7 @@ fn a_node_that_begins_votes_on_nothing_and_says_nothing_before_a_majority_told_i
     let said = say_both(&mut net, 0);
     for _ in 0..20_000 {
         net.step();
-        assert!(!net.parcels.iter().any(tells_of_first), "{:?}", net.parcels);
+        assert!(!net.parcels.iter().any(mentions_first), "{:?}", net.parcels);
     }
     let replica = net.replica(0);
     assert!(replica.is_silent());
