@@ -41,6 +41,14 @@ const RETIRED: &[(&str, &str)] = &[
     ("src/service/", "way reach pass allowance"),
 ];
 
+/// Words that no name in a folder may contain, not even that of a function, a field or a variable.
+const RETIRED_IN_ALL_NAMES: &[(&str, &str)] = &[
+    ("", "tell tells told untold"),
+    ("src/model/", "history histories"),
+    ("src/protocol/", "history histories origin origins"),
+    ("src/store/", "history histories origin origins"),
+];
+
 /// The programs that the first tier of tests may run: curl, and those that every Unix has.
 const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "sh", "uname"];
 
@@ -141,6 +149,22 @@ fn no_retired_words(files: &Files) -> Vec<String> {
                 let padded = format!("_{}_", snake_case(name));
                 let found = retired.clone().find(|word| padded.contains(&format!("_{word}_")));
                 violations.extend(found.map(|word| format!("{path}: {name} contains the retired word \"{word}\"")));
+            }
+        }
+    }
+    violations
+}
+
+/// No name of any kind in the product contains a word that is retired in all names. Strings may contain such words.
+fn no_retired_words_in_any_name(files: &Files) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, code) in product(files, "src/").chain(product(files, "bootstrap/src/")) {
+        let rows = RETIRED_IN_ALL_NAMES.iter().filter(|(folder, _)| path.starts_with(folder));
+        let retired: Vec<&str> = rows.flat_map(|(_, words)| words.split(' ')).collect();
+        let outside_strings = code.lines().flat_map(|line| line.split('"').step_by(2));
+        for name in outside_strings.flat_map(words) {
+            if let Some(word) = snake_case(name).split('_').find(|word| retired.contains(word)) {
+                violations.push(format!("{path}: {name} contains the retired word \"{word}\""));
             }
         }
     }
@@ -264,6 +288,7 @@ fn the_repository_follows_every_rule() {
         node_is_implemented_in_one_place,
         state_machines_hide_their_fields,
         no_retired_words,
+        no_retired_words_in_any_name,
         folders_are_small,
         files_are_short,
         first_tier_runs_only_basic_programs,
@@ -350,6 +375,16 @@ mod tests {
         }
         assert_eq!(check("src/store/a.rs", "struct Database;\nconst DEFAULT: u8 = 1;\n// struct Vault"), 0);
         assert_eq!(check("src/http/a.rs", "struct Token;"), 0);
+    }
+
+    #[test]
+    fn a_word_that_is_retired_in_all_names_is_found_outside_strings() {
+        let check = |path, code| count(no_retired_words_in_any_name, &[(path, code)]);
+        for code in ["let told = 1;", "fn on_tell() {}", "struct HistoryCall;", "version.origin"] {
+            assert_eq!(check("src/protocol/a.rs", code), 1, "{code}");
+        }
+        assert_eq!(check("src/protocol/a.rs", "#[serde(rename = \"tell\")] original: u8, // told"), 0);
+        assert_eq!(check("src/cache/a.rs", "struct Origin;"), 0);
     }
 
     #[test]
