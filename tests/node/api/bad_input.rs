@@ -80,7 +80,7 @@ fn too_many_uploads_at_once_are_asked_to_come_back() {
 
 #[test]
 fn a_body_that_stalls_is_408_and_leaves_nothing_behind() {
-    let node = Node::alone();
+    let node = Node::start(&["--no-bootstrap", "--client-idle", "4"]);
     let start = Instant::now();
     let mut stream = TcpStream::connect(node.server.authority()).unwrap();
     write!(stream, "PUT /stalls.bin HTTP/1.1\r\nhost: {}\r\ncontent-length: 10\r\n\r\nhalf", node.server.authority()).unwrap();
@@ -88,7 +88,7 @@ fn a_body_that_stalls_is_408_and_leaves_nothing_behind() {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
-    assert!(start.elapsed() >= Duration::from_secs(25), "it was given its time");
+    assert!(start.elapsed() >= Duration::from_secs(3), "it was given its time");
     assert_eq!(node.get("/blobs").json()["blobs"].as_array().unwrap().len(), 0);
 }
 

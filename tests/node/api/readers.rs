@@ -45,7 +45,7 @@ fn readers_that_take_nothing_are_cut_at_the_deadline_and_leave_nothing_behind() 
 
 #[test]
 fn a_slow_reader_is_not_cut() {
-    let node = Node::alone();
+    let node = Node::start(&["--no-bootstrap", "--client-idle", "6"]);
     let bytes = noise(LARGE, 2);
     let path = node.upload("large.bin", &bytes);
     let mut stream = ask(&node, &path);
@@ -54,7 +54,7 @@ fn a_slow_reader_is_not_cut() {
     for _ in 0..20 {
         let count = stream.read(&mut piece).unwrap();
         answer.extend_from_slice(&piece[..count]);
-        std::thread::sleep(Duration::from_secs(2));
+        std::thread::sleep(Duration::from_millis(400));
     }
     stream.read_to_end(&mut answer).unwrap();
     let start = answer.windows(4).position(|window| window == b"\r\n\r\n").unwrap() + 4;

@@ -293,8 +293,8 @@ fn a_reader_of_the_stream_that_stands_still_reads_why_it_is_dropped_and_goes_on_
 
 #[test]
 fn a_reader_of_the_stream_that_takes_nothing_is_cut_and_goes_on_where_it_was() {
-    let (nodes, _bootstrap, _folder) = founded(1);
-    let node = &nodes[0];
+    let node = &Node::start(&["--no-bootstrap", "--found", "--client-idle", "6"]);
+    eventually("it votes", || voters(node) == 1);
     let bodies = say_much(node);
     let mut lazy = Events::open(&node.server, "/messages/stream?after=0", None);
     let mut last = lazy.next("message").0;
@@ -303,7 +303,7 @@ fn a_reader_of_the_stream_that_takes_nothing_is_cut_and_goes_on_where_it_was() {
         assert!(start.elapsed() < Duration::from_secs(90), "the connection is still open");
         thread::sleep(Duration::from_millis(200));
     }
-    assert!(start.elapsed() >= Duration::from_secs(25), "it was given its time: {:?}", start.elapsed());
+    assert!(start.elapsed() >= Duration::from_secs(5), "it was given its time: {:?}", start.elapsed());
     let mut again = Events::open(&node.server, "/messages/stream", Some(&last));
     for body in &bodies[1..] {
         let (id, shown) = again.next("message");
