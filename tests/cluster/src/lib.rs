@@ -476,14 +476,19 @@ impl Answer {
 
 /// Sends a request and reads the whole answer, whatever its status.
 pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Answer {
-    try_send(method, url, headers, body).unwrap_or_else(|fault| panic!("{method} {url}: {fault}"))
+    // Some requests ask the node to wait for a minute, and the client must not give up first.
+    exchange(method, url, headers, body, 3 * PATIENCE).unwrap_or_else(|fault| panic!("{method} {url}: {fault}"))
 }
 
 /// The same to a server that may be gone.
 pub fn try_send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Result<Answer, ureq::Error> {
+    exchange(method, url, headers, body, PATIENCE)
+}
+
+fn exchange(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>, timeout: Duration) -> Result<Answer, ureq::Error> {
     let agent: ureq::Agent = ureq::Agent::config_builder()
         .http_status_as_error(false)
-        .timeout_global(Some(PATIENCE))
+        .timeout_global(Some(timeout))
         .max_redirects(0)
         .allow_non_standard_methods(true)
         .build()
