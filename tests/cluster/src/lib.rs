@@ -53,12 +53,14 @@ pub fn node_command() -> Command {
     command
 }
 
-/// Hides the developer's own settings, keys and saved logins from a command. Variables that are set later still apply.
+/// Hides the developer's own settings, keys, saved logins and certificate authorities from a command. Variables that are
+/// set later still apply.
 pub fn isolate(command: &mut Command) -> &mut Command {
     let is_setting = |name: &str| ["AWS_", "MINIO_", "GOSSIP_CDN_", "S3_BUCKET"].iter().any(|start| name.starts_with(start));
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_setting)) {
         command.env_remove(name);
     }
+    command.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
     // Without this variable, the command line would look in the home folder.
     command.env("XDG_CONFIG_HOME", std::env::temp_dir().join(format!("gossip-cdn-no-config-{}", std::process::id())))
 }
