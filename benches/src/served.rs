@@ -1,9 +1,9 @@
 //! Runs a single node with its default settings, logging to a file.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 
-use gossip_cdn_cluster::{ROOT, Server, node_command, root_key_variables};
+use gossip_cdn_cluster::{Node, ROOT, Server, Start, root_key_variables};
 
 use crate::table::Failed;
 use crate::tls::Certificate;
@@ -28,16 +28,19 @@ impl Served {
     /// asks no bootstrap node.
     pub(crate) fn start(folder: &Path, kind: Kind, certificate: Option<&Certificate>) -> Result<Self, Failed> {
         fs::create_dir_all(folder)?;
-        let mut command = node_command();
-        command.args(["node", "--listen", "127.0.0.1:0", "--no-bootstrap", "--data"]).arg(folder.join("data"));
+        // The harness would log only warnings.
+        let mut flags = ["--no-bootstrap", "--log", "info"].map(str::to_owned).to_vec();
+        let mut variables = Vec::new();
         if kind.closed {
-            command.args(["--closed", "--public-blobs"]).envs(root_key_variables(ROOT));
+            flags.extend(["--closed", "--public-blobs"].map(str::to_owned));
+            variables = root_key_variables(ROOT);
         }
         if let Some(Certificate { chain, key }) = certificate {
-            command.arg("--tls-cert").arg(chain).arg("--tls-key").arg(key);
+            flags.extend([format!("--tls-cert={}", chain.display()), format!("--tls-key={}", key.display())]);
         }
-        command.env_remove("RUST_LOG").stderr(File::create(folder.join("log"))?);
-        Ok(Self { server: Server::start(&mut command), authorization: kind.closed.then(|| format!("Bearer {ROOT}")) })
+        let start = Start { flags, variables, log: Some(folder.join("log")), ..Start::default() };
+        let server = Node::start_as(&folder.join("data"), start).server;
+        Ok(Self { server, authorization: kind.closed.then(|| format!("Bearer {ROOT}")) })
     }
 
     /// The request line and the headers of an upload, without the empty line that ends them.
