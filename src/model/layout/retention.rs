@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{BlobId, ContentHash};
 use crate::item::{RecordKey, StateHash};
-use crate::object::archive;
+use crate::object::{Object, archive};
 use crate::planted::{Bug, is_planted};
 use crate::record::Record;
 use crate::version::Version;
@@ -161,6 +161,15 @@ fn archived_as(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
     let since = winner.archived_since()?;
     let is_replaced = since <= covered.written() && winner.written() != covered.written() && !is_planted(Bug::ArchiveNotAwaited);
     is_replaced.then_some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
+}
+
+/// Whether the payload of `covered`, which waits for an archived record, must go on waiting although that record has
+/// changed. The record of the null version is used again and again, so a state from before the overwrite may arrive.
+pub fn still_waits(covered: &Version, blob: BlobId, archived: &Record) -> bool {
+    let is_own = |object: &Object| {
+        blob.owner().map(|owner| BlobId::of_archived(owner, &object.bucket, &object.key, object.version_id())) == Some(blob)
+    };
+    covered.object().is_some_and(is_own) && !has_caught_up(archived, covered)
 }
 
 /// Whether an archived record is from after the version `covered` of its key was replaced.

@@ -23,7 +23,8 @@ pub(crate) fn row_of(version: &Version) -> Vec<u8> {
     [&ContentHash::of(&encoded).tag()[..], &encoded].concat()
 }
 
-fn version_of(row: &[u8]) -> Option<Version> {
+/// The version in a row; `None` if the row is corrupt.
+pub(crate) fn version_of(row: &[u8]) -> Option<Version> {
     let (_, encoded) = row.split_first_chunk().filter(|(checksum, encoded)| **checksum == ContentHash::of(encoded).tag())?;
     encoding::Rest(encoded).version().ok()
 }

@@ -196,7 +196,21 @@ impl<'pins> Batch<'pins> {
         self.buckets.note(blob, old, new);
         schedule::note(&mut self.rows, blob, old, new)?;
         self.claim(key, old.unwrap_or(&Record::default()), new)?;
-        archive::key_of(new).map_or(Ok(()), |(of, _)| self.release(&tables::key_bytes(self.hasher.key(of)), archive_token(blob)))
+        self.on_archived(blob, new)
+    }
+
+    /// If a record is an archived one, releases the payloads that its key has retained for it.
+    fn on_archived(&mut self, blob: BlobId, archived: &Record) -> Result<(), Error> {
+        let Some((of, _)) = archive::key_of(archived) else { return Ok(()) };
+        let key = tables::key_bytes(self.hasher.key(of));
+        for hash in self.waiting(&key, archive_token(blob))? {
+            let row = self.rows.get(tables::RETAINED_VERSIONS, &retained::key_of(&key, hash))?;
+            let covered = row.and_then(|row| retained::version_of(row.value()));
+            if !covered.is_some_and(|covered| retention::still_waits(&covered, blob, archived)) {
+                self.release_one(&key, archive_token(blob), hash)?;
+            }
+        }
+        Ok(())
     }
 
     /// Notes that a live version of a record names a payload that the record did not name before.
@@ -267,14 +281,15 @@ impl<'pins> Batch<'pins> {
 
     /// Releases what the record retained until the bytes of `wait` are here.
     fn release(&mut self, key: &KeyBytes, wait: ContentHash) -> Result<(), Error> {
-        for hash in self.waiting(key, wait)? {
-            self.rows.remove(tables::RETAINED, &tables::retained_bytes(key, wait, hash));
-            if !self.is_retained(key, hash)? {
-                self.rows.remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
-            }
-            self.disclaim_unless_retained(key, hash)?;
+        self.waiting(key, wait)?.into_iter().try_for_each(|hash| self.release_one(key, wait, hash))
+    }
+
+    fn release_one(&mut self, key: &KeyBytes, wait: ContentHash, hash: ContentHash) -> Result<(), Error> {
+        self.rows.remove(tables::RETAINED, &tables::retained_bytes(key, wait, hash));
+        if !self.is_retained(key, hash)? {
+            self.rows.remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
         }
-        Ok(())
+        self.disclaim_unless_retained(key, hash)
     }
 
     fn is_retained(&self, key: &KeyBytes, hash: ContentHash) -> Result<bool, Error> {
@@ -489,7 +504,10 @@ fn named(record: &Record) -> BTreeMap<ContentHash, u64> {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::model::item::ItemHasher;
-    use gossip_cdn_protocol::{Content, Store as _};
+    use gossip_cdn_protocol::model::object::Object;
+    use gossip_cdn_protocol::model::object::archive::{ArchiveLink, ObjectVersionId};
+    use gossip_cdn_protocol::model::owner::OwnerId;
+    use gossip_cdn_protocol::{Content, Payload, Stamp, Store as _};
     use proptest::prelude::*;
     use redb::backends::InMemoryBackend;
     use redb::{Database, ReadableDatabase};
@@ -596,6 +614,30 @@ mod tests {
         fixture.store.put_verified(ContentHash::of(b"newest"), b"newest".to_vec().into()).await.unwrap();
         fixture.drain().await;
         assert!(fixture.bytes(ContentHash::of(b"old")).is_none());
+    }
+
+    #[tokio::test]
+    async fn the_bytes_of_a_replaced_null_version_outlast_an_earlier_state_of_its_archived_record() {
+        let fixture = Fixture::new();
+        let key = BlobId::of_key(OwnerId::FOUNDER, "app", "key");
+        let null = BlobId::of_archived(OwnerId::FOUNDER, "app", "key", ObjectVersionId::Null);
+        let linked = |record: Record, link| Record::from(vec![Version { archive: Some(link), ..record.versions()[0].clone() }]);
+        let payload = Payload { kind: Object::new("app", "key").into(), ..content(b"old", None).payload().unwrap().clone() };
+        let first = write(&Record::default(), 1, 5, Content::Payload(payload));
+        let stored = fixture.upload(b"old").await;
+        fixture.persist(&[(key, &first)]).await;
+        drop(stored);
+        let second = linked(write(&first, 1, 6, Content::Tombstone), ArchiveLink::Since(Stamp::default()));
+        fixture.persist(&[(key, &second)]).await;
+
+        let mut archived = Record::default();
+        for (state, is_kept) in [(&first, true), (&second, false)] {
+            let link = ArchiveLink::Of { key, stamp: state.versions()[0].stamp };
+            archived = linked(write(&archived, 1, 7, Content::Tombstone), link);
+            fixture.persist(&[(null, &archived)]).await;
+            fixture.drain().await;
+            assert_eq!(fixture.bytes(ContentHash::of(b"old")).is_some(), is_kept);
+        }
     }
 
     #[tokio::test]
