@@ -7,7 +7,8 @@
 //! 2. Otherwise the stricter value of each setting applies.
 //! 3. Provisional settings give way to any others, because nobody has chosen them. Only the first bucket of a name has
 //!    provisional settings, so an old public version never opens a later bucket.
-//! 4. The bucket that was created last gives the incarnation, so a late change to a removed bucket revives no link.
+//! 4. The bucket that was created last gives the incarnation and the settings that have no stricter value. So a late change
+//!    to a removed bucket revives no link, and expires no object of its successor.
 
 pub mod access;
 mod config;
@@ -58,10 +59,11 @@ impl BucketSettings {
         record.winner()?.content.bucket()?;
         let live = || record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.bucket()?)));
         let (_, first) = live().min_by_key(|(_, settings)| settings.is_provisional)?;
-        let rivals = live().filter(|(_, settings)| settings.is_provisional == first.is_provisional);
-        let (created, incarnation) = rivals.map(|(written, settings)| (settings.created_by(written), settings.incarnation)).max()?;
-        let mut settings = Self { created: Some(created), incarnation, ..first.clone() };
-        for (_, other) in live().filter(|(_, other)| !other.is_provisional).skip(1) {
+        let rivals = || live().filter(|(_, settings)| settings.is_provisional == first.is_provisional);
+        let (created, incarnation) = rivals().map(|(written, settings)| (settings.created_by(written), settings.incarnation)).max()?;
+        let (_, newest) = rivals().find(|(_, settings)| settings.incarnation == incarnation)?;
+        let mut settings = Self { created: Some(created), ..newest.clone() };
+        for (_, other) in rivals().filter(|(_, other)| !other.is_provisional && *other != newest) {
             settings.config = settings.config.restricted_by(&other.config);
         }
         settings.config.is_eventual = Self::is_eventual(record);
@@ -136,8 +138,9 @@ mod tests {
     }
 
     #[test]
-    fn a_late_change_to_a_removed_bucket_does_not_bring_its_incarnation_back() {
-        let changed = BucketSettings { created: Some(WallTime(0)), ..bucket(2, true) };
+    fn a_late_change_to_a_removed_bucket_does_not_bring_its_incarnation_or_its_settings_back() {
+        let mut changed = BucketSettings { created: Some(WallTime(0)), ..bucket(2, true) };
+        changed.config.tags = Tags([("of".to_owned(), "the removed one".to_owned())].into());
         let expected = BucketSettings { created: Some(WallTime(1)), ..bucket(1, false) };
         assert_eq!(resolved(&[Some(&bucket(1, false)), Some(&changed)]), Some(expected));
     }
