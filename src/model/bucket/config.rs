@@ -135,6 +135,10 @@ impl BucketConfig {
     pub(super) fn restricted_by(self, other: &Self) -> Self {
         let is_in_both = |prefix: &&String| self.has_public_prefix(prefix) && other.has_public_prefix(prefix);
         let public = self.public.union(&other.public).filter(is_in_both).cloned().collect();
+        let lock = self.lock.into_iter().chain(other.lock).max_by_key(LockSettings::strictness);
+        // The longest retention must allow the default one.
+        let default_days = lock.and_then(|lock| lock.default_retention).map_or(0, |retention| retention.period.days());
+        let longest = self.max_retention_days.into_iter().chain(other.max_retention_days).min();
         Self {
             public,
             is_listable: self.is_listable && other.is_listable,
@@ -147,8 +151,8 @@ impl BucketConfig {
             max_objects: self.max_objects.into_iter().chain(other.max_objects).min(),
             is_eventual: self.is_eventual && other.is_eventual,
             versioning: self.versioning.max(other.versioning),
-            lock: self.lock.into_iter().chain(other.lock).max_by_key(LockSettings::strictness),
-            max_retention_days: self.max_retention_days.into_iter().chain(other.max_retention_days).min(),
+            lock,
+            max_retention_days: longest.map(|days| days.max(u16::try_from(default_days).unwrap_or(u16::MAX))),
             lifecycle: self.lifecycle,
             wants_encryption: self.wants_encryption || other.wants_encryption,
             tags: self.tags,
@@ -220,5 +224,7 @@ mod tests {
             assert_eq!(&weaker.clone().restricted_by(stricter), stricter);
             assert_eq!(&stricter.clone().restricted_by(weaker), stricter);
         }
+        let limited = BucketConfig { max_retention_days: Some(30), ..locked(None) };
+        assert_eq!(limited.restricted_by(&ascending[4]).max_retention_days, Some(400));
     }
 }
