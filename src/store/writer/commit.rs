@@ -32,7 +32,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::layout::retention::{self, References, Wait};
-use gossip_cdn_protocol::model::object::archive;
+use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId};
 use gossip_cdn_protocol::{BlobId, ContentHash, Persist, Record, Version};
 use redb::Error;
 
@@ -204,9 +204,7 @@ impl<'pins> Batch<'pins> {
         let Some((of, _)) = archive::key_of(archived) else { return Ok(()) };
         let key = tables::key_bytes(self.hasher.key(of));
         for hash in self.waiting(&key, archive_token(blob))? {
-            let row = self.rows.get(tables::RETAINED_VERSIONS, &retained::key_of(&key, hash))?;
-            let covered = row.and_then(|row| retained::version_of(row.value()));
-            if !covered.is_some_and(|covered| retention::still_waits(&covered, blob, archived)) {
+            if !self.retained_version(&key, hash)?.is_some_and(|covered| retention::still_waits(&covered, blob, archived)) {
                 self.release_one(&key, archive_token(blob), hash)?;
             }
         }
@@ -240,7 +238,7 @@ impl<'pins> Batch<'pins> {
             let mut owed = self.waiting(key, hash)?;
             if self.is_here(hash)? {
                 owed.push(hash);
-                self.rows.insert_bytes(tables::RETAINED_VERSIONS, &retained::key_of(key, hash), retained::row_of(version).into());
+                self.note_retained(key, hash, version)?;
             }
             for hash in owed {
                 self.rows.insert(tables::RETAINED, &tables::retained_bytes(key, wait, hash), ());
@@ -250,6 +248,22 @@ impl<'pins> Batch<'pins> {
             self.release(key, *hash)?;
             self.rows.insert(tables::OWNERS, &tables::owner_bytes(*hash, key), false);
             self.disclaim_unless_retained(key, *hash)?;
+        }
+        Ok(())
+    }
+
+    /// The covered version for which a record retains a payload.
+    fn retained_version(&self, key: &KeyBytes, hash: ContentHash) -> Result<Option<Version>, Error> {
+        let row = self.rows.get(tables::RETAINED_VERSIONS, &retained::key_of(key, hash))?;
+        Ok(row.and_then(|row| retained::version_of(row.value())))
+    }
+
+    /// Of several covered versions with the same bytes, the latest is noted. But a null version is not replaced by one
+    /// with an id, because [`retention::still_waits`] needs it.
+    fn note_retained(&mut self, key: &KeyBytes, hash: ContentHash, version: &Version) -> Result<(), Error> {
+        let is_null = |version: &Version| version.content.version_id() == Some(ObjectVersionId::Null);
+        if is_null(version) || !self.retained_version(key, hash)?.is_some_and(|noted| is_null(&noted)) {
+            self.rows.insert_bytes(tables::RETAINED_VERSIONS, &retained::key_of(key, hash), retained::row_of(version).into());
         }
         Ok(())
     }
@@ -505,7 +519,7 @@ fn named(record: &Record) -> BTreeMap<ContentHash, u64> {
 mod tests {
     use gossip_cdn_protocol::model::item::ItemHasher;
     use gossip_cdn_protocol::model::object::Object;
-    use gossip_cdn_protocol::model::object::archive::{ArchiveLink, ObjectVersionId};
+    use gossip_cdn_protocol::model::object::archive::ArchiveLink;
     use gossip_cdn_protocol::model::owner::OwnerId;
     use gossip_cdn_protocol::{Content, Payload, Stamp, Store as _};
     use proptest::prelude::*;
@@ -622,13 +636,19 @@ mod tests {
         let key = BlobId::of_key(OwnerId::FOUNDER, "app", "key");
         let null = BlobId::of_archived(OwnerId::FOUNDER, "app", "key", ObjectVersionId::Null);
         let linked = |record: Record, link| Record::from(vec![Version { archive: Some(link), ..record.versions()[0].clone() }]);
-        let payload = Payload { kind: Object::new("app", "key").into(), ..content(b"old", None).payload().unwrap().clone() };
-        let first = write(&Record::default(), 1, 5, Content::Payload(payload));
+        let old = |object: Object| Content::Payload(Payload { kind: object.into(), ..content(b"old", None).payload().unwrap().clone() });
+        let first = write(&Record::default(), 1, 5, old(Object::new("app", "key")));
         let stored = fixture.upload(b"old").await;
         fixture.persist(&[(key, &first)]).await;
         drop(stored);
-        let second = linked(write(&first, 1, 6, Content::Tombstone), ArchiveLink::Since(Stamp::default()));
+        // A version with an id and the same bytes replaces it, and is replaced in turn.
+        let since = ArchiveLink::Since(Stamp::default());
+        let with_id = Object { has_id: true, written: Some(Stamp(6)), ..Object::new("app", "key") };
+        let second = linked(write(&first, 1, 6, old(with_id)), since);
         fixture.persist(&[(key, &second)]).await;
+        fixture.persist(&[(key, &linked(write(&second, 1, 7, Content::Tombstone), since))]).await;
+        let destroyed = linked(write(&Record::default(), 1, 8, Content::Tombstone), ArchiveLink::Of { key, stamp: Stamp(7) });
+        fixture.persist(&[(BlobId::of_archived(OwnerId::FOUNDER, "app", "key", ObjectVersionId::Stamp(Stamp(6))), &destroyed)]).await;
 
         let mut archived = Record::default();
         for (state, is_kept) in [(&first, true), (&second, false)] {
