@@ -69,7 +69,7 @@ pub(crate) fn new_version(
     let mut version = Version::new(stamp, writer, content, clock);
     version.compare_seconds(before.versions());
     let incarnation = |version: &Version| version.content.bucket().map(|settings| settings.incarnation);
-    if let Some(changed) = before.winner().filter(|winner| incarnation(winner).is_some() && incarnation(winner) == incarnation(&version)) {
+    if let Some(changed) = before.versions().iter().find(|held| incarnation(held).is_some() && incarnation(held) == incarnation(&version)) {
         // A change of a bucket's settings keeps those of later releases.
         version.more.clone_from(&changed.more);
     }
