@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_may_only_create_neither_hastens_nor_cancels_an_expiry() {
+    fn a_write_that_may_only_create_neither_hastens_nor_removes_an_expiry() {
         let expiring = |at: Option<u64>| {
             let kind = PayloadKind::Blob(Blob { expires: at.map(WallTime), ..Blob::default() });
             Content::Payload(Payload { kind, ..payload(1).payload().unwrap().clone() })
