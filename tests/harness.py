@@ -246,6 +246,6 @@ def temporary_folder():
 def build(kind):
     """Builds the node with cargo, and returns its path. `kind` is `debug` or `release`."""
     repository = Path(__file__).resolve().parents[1]
-    flags = ["--release", "-p", "gossip-cdn"] if kind == "release" else []
-    subprocess.run(["cargo", "build", "--locked", *flags], cwd=repository, check=True)
+    command = ["build-release"] if kind == "release" else ["build", "--locked"]
+    subprocess.run(["cargo", *command], cwd=repository, check=True)
     return repository / os.environ.get("CARGO_TARGET_DIR", "target") / kind / "gossip-cdn"

@@ -1,6 +1,6 @@
 """Measures strong buckets: three nodes of the release binary beside four servers of MinIO, in turn.
 
-Needs wrk, `minio` and `cargo build --release --features jemalloc`. Both clusters have their default settings, answer a
+Needs wrk, `minio` and `cargo build-release`. Both clusters have their default settings, answer a
 write when it survives the loss of a disk, and are linearizable. The load is spread over all servers of a cluster. A
 missed goal is only a figure; a failed request is an error.
 """

@@ -1,6 +1,6 @@
 """Measures the S3 API of the release binary, one node beside one of Garage, in turn.
 
-Needs wrk, nginx, Garage (`cargo install garage`) and `cargo build --release --features jemalloc`. Both servers log every
+Needs wrk, nginx, Garage (`cargo install garage`) and `cargo build-release`. Both servers log every
 request into a file, and answer a write when the disk has it. A missed goal is only a figure; a failed request is an
 error.
 """

@@ -1,6 +1,6 @@
 """Renews one lease and polls it in vain, 500,000 times each, on three nodes: `tests/s3/run growth.py --tmpfs`.
 
-Needs root and `cargo build --release --features jemalloc`. It fails if a node's folder or a newcomer's download reaches
+Needs root and `cargo build-release`. It fails if a node's folder or a newcomer's download reaches
 256 MiB, or if the second half of the run adds a tenth to a folder. The log's tail must fill in the first half, which
 takes about 60,000 renewals.
 
