@@ -23,6 +23,7 @@ mod blobs;
 mod body;
 mod buckets;
 mod errors;
+mod generated;
 mod key_path;
 mod links;
 mod messages;

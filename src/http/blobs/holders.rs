@@ -15,6 +15,7 @@ use crate::auth::link_query;
 use crate::auth::may::{May, MayRead};
 use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
+use crate::generated;
 use crate::links::base_url_of;
 
 /// Lists the nodes that store the current version of a blob.
@@ -44,6 +45,7 @@ pub(crate) async fn qr(May(blob): MayRead<BlobId>, request: HttpRequest, service
 
 /// Answers with the QR code of a path at this node, including the token of the request's shared link.
 pub(crate) fn qr_code(request: &HttpRequest, service: &Service, path: &str) -> Result<HttpResponse, Error> {
+    generated::check_preconditions(request)?;
     let query = link_query(request).map(|query| format!("?{query}")).unwrap_or_default();
     let too_long = |_| Error::Invalid("long-link", "This link is too long for a QR code.".to_owned());
     let code = QrCode::new(base_url_of(request, &service.settings) + path + &query).map_err(too_long)?;

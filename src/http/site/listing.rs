@@ -18,6 +18,7 @@ use gossip_cdn_service::{Error, Service, media};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
 use crate::auth;
+use crate::generated;
 use crate::key_path::KeyPath;
 
 /// Most entries of one page.
@@ -67,6 +68,7 @@ pub(crate) async fn answer(
     after: &str,
     has_gallery: bool,
 ) -> Result<HttpResponse, Error> {
+    generated::check_preconditions(request)?;
     let query = KeyQuery { prefix: &path.key, delimiter: "/", after, limit: LIMIT };
     let page = service.buckets.of(path.owner).keys(&auth::freshness(request), &path.bucket, query).await?;
     let links = Links { folder: &path.key, share: auth::link_query(request).map(|query| Text(&query).to_string()) };

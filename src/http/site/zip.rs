@@ -28,6 +28,7 @@ use rawzip::time::UtcDateTime;
 use tokio::sync::mpsc;
 
 use crate::auth;
+use crate::generated;
 use crate::key_path::KeyPath;
 use crate::syntax::disposition::content_disposition;
 
@@ -37,6 +38,7 @@ const MEDIA_TYPE: &str = "application/zip";
 
 /// Answers with all files in a folder and below it.
 pub(crate) async fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
+    generated::check_preconditions(request)?;
     let permit = service.pools.admit_zip(client_of(request))?;
     let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };
     let page = service.buckets.of(folder.owner).keys(&auth::freshness(request), &folder.bucket, query).await?;

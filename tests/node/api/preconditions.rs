@@ -217,3 +217,13 @@ fn an_operation_that_evaluates_no_preconditions_refuses_them() {
         assert_eq!(s3(&node, "GET", "/app?list-type=2", &[(name, "\"a\"")], None).status, in_s3);
     }
 }
+
+#[test]
+fn no_tag_matches_a_response_that_the_node_generates_for_a_folder() {
+    let node = start();
+    assert_eq!(node.put("/app/folder/file", NEW).status, 201);
+    for path in ["/app/folder/", "/app/folder/?zip", "/app/folder/?qr"] {
+        let statuses = ["*", "\"other\""].map(|tag| node.get_with(path, &[("if-match", tag)]).status);
+        assert_eq!(statuses, [200, 412], "{path}");
+    }
+}
