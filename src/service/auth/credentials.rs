@@ -144,8 +144,13 @@ impl Service {
         Ok(admin.or_else(root).ok_or(Invalid::Unknown))
     }
 
+    /// Whether the key or session with that id is still valid. The client has proved its secret earlier.
+    pub async fn is_valid_key(&self, id: &str) -> Result<bool, Error> {
+        Ok(self.find_key(id).await?.is_ok_and(|known| known.principal.require_key().is_ok()))
+    }
+
     /// Checks that an issued key is still valid.
-    pub async fn check_key(&self, id: KeyId) -> Result<Result<(), Invalid>, Error> {
+    pub(super) async fn check_key(&self, id: KeyId) -> Result<Result<(), Invalid>, Error> {
         Ok(self.issued_key(id).await?.and_then(|(_, validity)| validity))
     }
 

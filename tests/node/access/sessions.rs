@@ -1,6 +1,6 @@
 //! Tests sessions: the short-lived keys that the console stores in place of a secret.
 
-use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, root_key_variables};
+use gossip_cdn_cluster::{Answer, Events, Node, ROOT, eventually, root_key_variables};
 
 use crate::access::shared_links::share;
 
@@ -61,6 +61,21 @@ fn a_session_ends_on_all_nodes_by_time_by_signing_out_or_with_its_key() {
     node.server.kill();
     node.restart_with_variables(root_key_variables("root:another-long-secret"));
     assert!(!works(&node, &of_root));
+}
+
+#[test]
+fn a_stream_ends_with_its_session() {
+    let node = Node::locked();
+    for key in [ROOT.to_owned(), node.admin_key(), node.issue(&["read"])] {
+        let session = begin(&node, &key);
+        let mut events = Events::open_as(&node.server, &session, "/events");
+        node.upload("a.txt", b"before");
+        events.next("record");
+        assert_eq!(node.ask(&session, "DELETE", "/-/sessions").status, 204);
+        let blob = node.upload("a.txt", b"after");
+        let rest = events.end();
+        assert!(rest.contains("expired or was revoked") && !rest.contains(blob.trim_start_matches("/blobs/")), "{rest}");
+    }
 }
 
 #[test]
