@@ -175,7 +175,7 @@ def only_copies_on_a_stopped_node(operator, healthy, _, sick):
     stock(operator.cluster, copies=1)
     sick.stop(signal.SIGTERM)
     operator.hears(healthy, "no copy on a node that answers", "start the nodes that are down")
-    operator.hears(sick, sick.authority, "start the node")
+    operator.hears(sick, sick.authority, "systemctl start")
     sick.start()
 
 
