@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use gossip_cdn_protocol::model::bucket::SiteSettings;
-use gossip_cdn_protocol::{ContentHash, StoreError};
+use gossip_cdn_protocol::{ContentHash, StoreError, WallTime};
 use gossip_cdn_schema::site::{HEAD, Index, MAX_INDEX, RULE_FILES, Rules, SiteHead};
 use parking_lot::RwLock;
 use quick_cache::Weighter;
@@ -183,10 +183,11 @@ impl Service {
         Ok(names)
     }
 
-    /// Whether the script of a site or an origin may have run under that host name.
-    pub(crate) fn may_have_hosted(&self, host: &str) -> bool {
+    /// Whether the script of a site or an origin may have run under that host name since that time.
+    pub(crate) fn may_have_hosted(&self, host: &str, since: WallTime) -> bool {
         let is_reserved = !host.contains('.') || self.is_own_name(host);
-        self.sites.find(|| Some(host.to_owned())).is_some() || self.sites.has_hosted() && !is_reserved
+        let was_restarted = u128::from((self.wall)().0.saturating_sub(since.0)) > self.uptime().as_millis();
+        self.sites.find(|| Some(host.to_owned())).is_some() || !is_reserved && (self.sites.has_hosted() || was_restarted)
     }
 
     fn is_own_name(&self, name: &str) -> bool {

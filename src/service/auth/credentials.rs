@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `GCDN` and 16 hexadecimal digits | an issued key. Only the ledger decides, even if the root key has the same id |
 //! | `admin-` and a GUID | the admin key in the node's data folder |
-//! | `session/` and four more parts | a session, which stands in for one of the other keys |
+//! | `session/` and five more parts | a session, which stands in for one of the other keys |
 //! | any other | the root key in the node's configuration |
 //!
 //! The ledger is consulted for every request, so a revocation takes effect immediately. An open node has no keys. For

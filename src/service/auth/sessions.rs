@@ -5,7 +5,8 @@
 //! 2. No node stores a session. Its id names the parent and the expiry time, and its secret is a keyed hash of that id
 //!    under the parent's secret. So it works wherever the parent does, and ends when the parent is revoked or changed.
 //! 3. The id also names the host at which the session began. Unless that is one of the node's own names, the session
-//!    ends when the node gets a site or an origin, whose scripts could read what the browser has stored there.
+//!    ends when the node gets a site or an origin, whose scripts could read what the browser has stored there. It also
+//!    ends when the node restarts, because the node then no longer knows what it has served.
 //! 4. Signing out revokes a session in the ledger, like a shared link.
 
 use gossip_cdn_platform::clock;
@@ -32,11 +33,12 @@ pub struct SessionKey {
     pub until: WallTime,
 }
 
-/// The id of a session: `session/UNTIL/NONCE/HOST/PARENT`.
+/// The id of a session: `session/UNTIL/BEGAN/NONCE/HOST/PARENT`.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionId<'a> {
     text: &'a str,
     until: WallTime,
+    began: WallTime,
     /// The host name at which it began; empty if that was an IPv6 address.
     host: &'a str,
     /// The id of the parent key.
@@ -47,9 +49,10 @@ impl<'a> SessionId<'a> {
     /// Parses the id of a key; `None` if it is not that of a session.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (until, rest) = text.strip_prefix("session/")?.split_once('/')?;
+        let (began, rest) = rest.split_once('/')?;
         let (_nonce, rest) = rest.split_once('/')?;
         let (host, parent) = rest.split_once('/')?;
-        Some(Self { text, until: WallTime(until.parse().ok()?), host, parent })
+        Some(Self { text, until: WallTime(until.parse().ok()?), began: WallTime(began.parse().ok()?), host, parent })
     }
 
     /// The id under which the ledger records its end. It is a hash, so that nobody can choose that of something else.
@@ -81,7 +84,7 @@ impl Service {
         let nonce = u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?);
         // A colon would end the id. No site can have such a name.
         let host = if host.contains([':', '/']) { "" } else { host };
-        let id = format!("session/{}/{nonce:016x}/{host}/{parent}", until.0);
+        let id = format!("session/{}/{}/{nonce:016x}/{host}/{parent}", until.0, (self.wall)().0);
         Ok(SessionKey { secret: secret_of(&id, &known.secret), id, until })
     }
 
@@ -100,7 +103,7 @@ impl Service {
             return Ok(Err(Invalid::Expired(session.until)));
         }
         let (ledger_id, until) = (session.ledger_id(), session.until);
-        let is_exposed = self.may_have_hosted(session.host);
+        let is_exposed = self.may_have_hosted(session.host, session.began);
         if is_exposed || self.driver.look(move |node, _| node.ledger().is_revoked(ledger_id, until)).await? {
             return Ok(Err(Invalid::Revoked));
         }

@@ -80,7 +80,7 @@ fn a_stream_ends_with_its_session() {
 
 #[test]
 fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
-    let node = Node::locked();
+    let mut node = Node::locked();
     let exposed = key_in(&node.ask_with(ROOT, "POST", "/-/sessions", &[("host", "Files.example.org.:8443")], Some(b"")));
     let other = begin(&node, ROOT);
     node.write("/blog/a", b"a");
@@ -89,6 +89,9 @@ fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
     assert!(!works(&node, &exposed) && works(&node, &other));
     assert_eq!(node.as_admin("PATCH", "/-/buckets/blog?remove_domain=*.example.org").status, 200);
     assert!(!works(&node, &exposed), "removing the site does not bring back what its scripts have read");
+    node.server.terminate();
+    node.restart();
+    assert!(!works(&node, &exposed) && works(&node, &other), "and neither does a restart");
 }
 
 #[test]
