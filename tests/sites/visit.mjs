@@ -13,6 +13,8 @@ import puppeteer from "puppeteer-core";
 import { projects } from "./projects.mjs";
 
 const AUDITS = ["uses-text-compression", "uses-http2", "uses-long-cache-ttl"];
+// Milliseconds within which a visited site must be compressed.
+const COMPRESSION_DEADLINE = 180_000;
 const [binary, node, key] = process.argv.slice(2);
 const env = { ...process.env, NEXT_TELEMETRY_DISABLED: "1" };
 // The guide's own example.
@@ -46,11 +48,15 @@ async function check(browser, name) {
   await shows("New text");
   for (const path of [...more, "/"]) assert.equal((await tab.goto(site + path, { waitUntil: "networkidle0" })).ok(), true);
   assert.deepEqual(faults, []);
-  // The node compresses in the background.
-  await sleep(10_000);
-  const { lhr } = await lighthouse(site, { onlyAudits: AUDITS }, undefined, tab);
+  // The node compresses in the background, one file after the other.
+  const deadline = Date.now() + COMPRESSION_DEADLINE;
+  let audits;
+  do {
+    await sleep(5_000);
+    audits = (await lighthouse(site, { onlyAudits: AUDITS }, undefined, tab)).lhr.audits;
+  } while (audits["uses-text-compression"].details?.items.length && Date.now() < deadline);
   for (const audit of AUDITS) {
-    assert.deepEqual([lhr.audits[audit].errorMessage, lhr.audits[audit].details.items], [undefined, []], `${name}: ${audit}`);
+    assert.deepEqual([audits[audit].errorMessage, audits[audit].details.items], [undefined, []], `${name}: ${audit}`);
   }
   console.log(`${name}: ok`);
 }
