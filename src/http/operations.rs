@@ -42,12 +42,13 @@ fn kind_of(request: &HttpRequest) -> RequestKind {
 /// Whether a request reads, writes or deletes a file or a folder.
 pub(crate) fn is_for_file(request: &HttpRequest) -> bool {
     let path = request.path();
-    let is_upload = match *request.method() {
-        Method::PUT => path.rfind('/') == Some(0),
+    let names_file = is_payload(path) || split(path).is_some();
+    match *request.method() {
+        Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS => names_file,
+        Method::PUT => names_file || path.rfind('/') == Some(0),
         Method::POST => path == "/blobs",
         _ => false,
-    };
-    is_upload || is_payload(path) || split(path).is_some()
+    }
 }
 
 /// The kind of a request for a file or a folder.
