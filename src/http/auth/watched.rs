@@ -15,6 +15,8 @@ pub(crate) struct Watched<S> {
     service: Data<Service>,
     /// The event that waits for the check. It stays here if the server drops the call meanwhile.
     held: Option<Next>,
+    /// Whether the server has dropped a call that waited for an event, as it does for each keep-alive.
+    is_idle: bool,
     _permit: Permit,
 }
 
@@ -24,20 +26,32 @@ impl<S> Watched<S> {
         let has_key = service.settings.is_locked && super::principal(request).require_key().is_ok();
         let key = has_key.then(|| super::key_id(request));
         let _permit = service.pools.admit_stream(client_of(request))?;
-        Ok(Self { source, key, service: service.clone(), held: None, _permit })
+        Ok(Self { source, key, service: service.clone(), held: None, is_idle: false, _permit })
     }
 }
 
 impl<S: Source> Source for Watched<S> {
     async fn next(&mut self) -> Next {
         let Some(key) = &self.key else { return self.source.next().await };
+        if self.is_idle
+            && let Some(end) = end_of(&self.service, key).await
+        {
+            return end;
+        }
         if self.held.is_none() {
+            self.is_idle = true;
             self.held = Some(self.source.next().await);
+            self.is_idle = false;
         }
-        match self.service.is_valid_key(key).await {
-            Ok(true) => self.held.take().unwrap_or(Next::Over),
-            Ok(false) => Next::Dropped("Your key has expired or was revoked. Reconnect with a valid key.".to_owned()),
-            Err(_) => Next::Over,
-        }
+        end_of(&self.service, key).await.or_else(|| self.held.take()).unwrap_or(Next::Over)
+    }
+}
+
+/// How a stream ends if its key is no longer valid.
+async fn end_of(service: &Service, key: &str) -> Option<Next> {
+    match service.is_valid_key(key).await {
+        Ok(true) => None,
+        Ok(false) => Some(Next::Dropped("Your key has expired or was revoked. Reconnect with a valid key.".to_owned())),
+        Err(_) => Some(Next::Over),
     }
 }

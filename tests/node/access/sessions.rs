@@ -79,6 +79,15 @@ fn a_stream_ends_with_its_session() {
 }
 
 #[test]
+fn a_stream_without_events_ends_with_its_session_too() {
+    let node = Node::locked();
+    let session = begin(&node, ROOT);
+    let messages = Events::open_as(&node.server, &session, "/messages/stream");
+    assert_eq!(node.ask(&session, "DELETE", "/-/sessions").status, 204);
+    assert!(messages.end().contains("expired or was revoked"));
+}
+
+#[test]
 fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
     let mut node = Node::locked();
     let exposed = key_in(&node.ask_with(ROOT, "POST", "/-/sessions", &[("host", "Files.example.org.:8443")], Some(b"")));
