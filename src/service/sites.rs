@@ -136,7 +136,7 @@ impl Service {
         }
         let taken = |why: &str| Err(Error::Conflict("domain-taken", format!("{name} {why}.")));
         if self.is_own_name(name) {
-            return taken("is a name of the node's own API. Choose another one");
+            return taken("is or covers a name of the node's own API, such as one in --host. Choose another one");
         }
         if let Some(other) = self.domains()?.remove(name).filter(|other| other != bucket) {
             return taken(&format!("belongs to the site {other}. Publish that one with --remove-domain first"));
