@@ -10,6 +10,7 @@
 //! | `write` | the options of a write, deletes, restores, and waiting for replication |
 //! | `recent` | the latest uploads that may have only one copy |
 //! | `names` | the names by which a repeated request takes effect only once |
+//! | `news` | waiting for a record that is on its way here |
 //! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
 //! | `queries` | lists of blobs, and the nodes that have their copies |
 //! | `demand` | when ranges of a payload justify fetching all of it |
@@ -17,6 +18,7 @@
 mod buffers;
 mod demand;
 mod names;
+mod news;
 mod open;
 mod put;
 mod queries;
@@ -34,7 +36,6 @@ use prometheus_client::metrics::counter::Counter;
 
 pub(crate) use self::demand::ALWAYS_FETCHED;
 pub use self::open::Opened;
-pub(crate) use self::open::{LOOK, NEWS};
 pub use self::put::Arrived;
 pub(crate) use self::recent::RecentUploads;
 pub use self::write::{Copies, WriteOptions};

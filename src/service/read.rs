@@ -25,9 +25,8 @@ use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Stamp, VersionId};
 use gossip_cdn_runtime::peers::{self, RemotePayload, RemoteReader};
 use gossip_cdn_store::ReadView;
-use tokio::time::{Instant, sleep};
 
-use crate::blobs::{LOOK, NEWS, Opened};
+use crate::blobs::Opened;
 use crate::prefetch::Prefetch;
 use crate::{Error, Service};
 
@@ -140,14 +139,12 @@ impl Service {
 
     /// The version that has replaced `found`. Waits a moment for it, because a holder may know of it before this node.
     async fn successor(&self, found: &Found) -> Result<Option<Found>, Error> {
-        let until = Instant::now() + NEWS;
-        loop {
-            let newer = Some(self.find(found.blob, found.wanted)?).filter(|newer| newer.version != found.version);
-            if newer.is_some() || Instant::now() >= until {
-                return Ok(newer);
-            }
-            sleep(LOOK).await;
-        }
+        let is_replaced = |record: &Record| match found.wanted {
+            Some(wanted) => record.version(wanted).is_none(),
+            None => record.winner().is_none_or(|winner| winner.id() != found.version),
+        };
+        self.blobs.await_news(found.blob, is_replaced).await?;
+        Ok(Some(self.find(found.blob, found.wanted)?).filter(|newer| newer.version != found.version))
     }
 
     /// At most [`MAX_ASKED`] other members that are alive.

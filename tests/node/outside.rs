@@ -7,4 +7,5 @@ mod disk_faults;
 mod namespaces;
 mod programs;
 mod remote_tier;
+mod slow_disk;
 mod thumbnails;

@@ -16,11 +16,10 @@ use bytes::Bytes;
 use futures_util::Stream;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH_BYTES;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreError};
+use gossip_cdn_protocol::{BlobId, NodeId, Payload, StoreError};
 use gossip_cdn_runtime::peers::RemoteReader;
 use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
 
 use super::Blobs;
 use super::stream::{self, Source};
@@ -29,12 +28,6 @@ use crate::Error;
 /// How long a reader waits for the first byte of a payload that is not here. A guess: longer than people wait, shorter
 /// than proxies do.
 const FIRST_BYTE: Duration = Duration::from_secs(30);
-
-/// How long to wait for a blob that is unknown here: a client with a fresh link from another node may arrive before the
-/// record.
-pub(crate) const NEWS: Duration = Duration::from_millis(200);
-/// How often to look for it meanwhile.
-pub(crate) const LOOK: Duration = Duration::from_millis(10);
 
 /// A payload that can be read.
 pub struct Opened {
@@ -51,18 +44,6 @@ pub(super) struct Wanted {
 }
 
 impl Blobs {
-    /// The record of a blob. If the blob is unknown here, waits a moment, because another node may be sending it.
-    pub async fn record(&self, blob: BlobId) -> Result<Option<Record>, StoreError> {
-        let until = Instant::now() + NEWS;
-        loop {
-            let record = self.store.blob(blob)?;
-            if record.is_some() || self.driver.is_alone() || Instant::now() >= until {
-                return Ok(record);
-            }
-            sleep(LOOK).await;
-        }
-    }
-
     /// Opens the payload of one version of a blob, to be read from `from` on. `here` is what the store has of it.
     pub async fn open(&self, blob: BlobId, payload: &Payload, here: Option<PayloadReader>, from: u64) -> Result<Opened, Error> {
         let wanted =
@@ -206,10 +187,11 @@ impl Wanted {
 mod tests {
     use gossip_cdn_protocol::io::RecordChange;
     use gossip_cdn_protocol::model::item::StateHash;
-    use gossip_cdn_protocol::{Content, ContentHash, NodeId, Persist, Sha256Digest, Stamp, VectorClock, Version};
+    use gossip_cdn_protocol::{Content, ContentHash, NodeId, Persist, Record, Sha256Digest, Stamp, VectorClock, Version};
     use gossip_cdn_runtime::driver::{self, Inbox};
     use gossip_cdn_server::tasks::Tasks;
     use gossip_cdn_store::{INLINE_MAX, Next, Options, Pin, Store, Writer};
+    use tokio::time::Instant;
     use uuid::Uuid;
 
     use super::super::Limits;
