@@ -75,21 +75,29 @@ fn who_was_answered_reads_the_message_at_once_as_delivered() {
 /// A zero byte takes six bytes on the wire, so a few of these messages exceed the limit of one call.
 #[test]
 fn many_messages_that_grow_on_their_way_are_delivered_too_and_learned_by_a_newcomer() {
-    let (mut nodes, bootstrap, _folder) = founded(3);
+    let (nodes, bootstrap, _folder) = founded(3);
     let (zeros, count) = ("\0".repeat(64 << 10), 48);
     thread::scope(|scope| {
         for (n, channel) in ["causal", "ordered"].into_iter().cycle().take(count).enumerate() {
             let (node, zeros) = (&nodes[n % nodes.len()], &zeros);
             scope.spawn(move || {
-                let said = say(node, zeros, &format!("?channel={channel}&wait=delivered&timeout=60"));
-                assert_eq!(said.status, 201, "{}", said.text());
+                let said = say(node, zeros, &format!("?channel={channel}&timeout=0"));
+                assert!(matches!(said.status, 201 | 202), "{}", said.text());
             });
         }
     });
-    nodes.push(Node::joined(&bootstrap));
-    for node in &nodes {
-        eventually("all of them are here", || node.status()["history"]["messages"] == count);
-    }
+    // The time for all of them depends on the processor, so only a standstill fails.
+    let await_all = |node: &Node| {
+        let delivered = || node.status()["history"]["messages"].as_u64().unwrap_or_default();
+        while let before = delivered()
+            && before < count as u64
+        {
+            eventually("more of them are delivered", || delivered() > before);
+        }
+        assert_eq!(delivered(), count as u64);
+    };
+    nodes.iter().for_each(await_all);
+    await_all(&Node::joined(&bootstrap));
 }
 
 #[test]
