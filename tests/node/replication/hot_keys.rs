@@ -41,7 +41,7 @@ fn read(node: &Node, may_copy: bool) {
         assert_one_version(&node.get_with(KEY, &[api, &[("range", "bytes=70000-")]].concat()), 70_000);
     }
     let zip = node.get("/hot/?zip");
-    assert!(zip.status == 200 && zip.body.len() > 200_000);
+    assert!(zip.status == 200 && zip.body.len() > 200_000, "{}: {}", zip.status, String::from_utf8_lossy(&zip.body));
     if may_copy {
         let target = format!("/copies/{}", node.id());
         let copied = node.put_with(&target, &[S3, ("x-amz-copy-source", KEY)], b"");
