@@ -25,7 +25,8 @@ from network import Network
 
 # Seconds that an answer may take, and seconds from `forget` until the operator must know.
 ANSWER_LIMIT, LOSS_LIMIT = 1, 60
-CONNECTIONS = 200
+# One key may use 192 of the default 256 places for uploads.
+CONNECTIONS = 192
 # These objects are large enough to be stored as files.
 DOOMED = {f"doomed{number}": random.randbytes(100_000) for number in range(5)}
 
