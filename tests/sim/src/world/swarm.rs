@@ -446,9 +446,11 @@ impl World {
 
     pub(super) fn come_to_rest(&mut self, most_hosts: usize) {
         self.checker.require(self.hosts.len() <= most_hosts.max(11), || "too many hosts".into());
-        let (mut end, last_pin) = (self.now + HEALING, self.now + RECOVERY + 2 * micros(self.retention.period));
+        // A pin keeps its bytes until the second period after its own. In an idle log a period ends only with an empty
+        // slot, for which the pin's node asks every half period. So each of the two takes up to one and a half.
+        let (healed, last_pin) = (self.now, self.now + RECOVERY + 3 * micros(self.retention.period));
+        let mut end = healed + HEALING;
         while self.now < end && self.checker.failure().is_none() && self.any_gap().is_some() {
-            // A pin lasts for up to two periods of a working log, and its bytes are deleted only then.
             if self.now < last_pin && self.hosts.iter().any(|host| host.disk.platter().pinned().next().is_some()) {
                 end = end.max(self.now + RECOVERY);
             }
@@ -458,7 +460,7 @@ impl World {
             }
         }
         if let Some(gap) = self.any_gap() {
-            self.checker.fail(format!("{gap}, {} s after the network healed", HEALING / SECOND));
+            self.checker.fail(format!("{gap}, {} s after the network healed", (self.now - healed) / SECOND));
         }
         for host in &self.hosts {
             if let Some(core) = &host.core {
