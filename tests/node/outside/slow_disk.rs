@@ -13,30 +13,31 @@ use tempfile::TempDir;
 struct Slow {
     node: Node,
     hold: PathBuf,
+    _writer: Node,
     _folder: TempDir,
 }
 
 impl Slow {
-    fn beside(other: &Node) -> Self {
-        let folder = TempDir::new().unwrap();
+    /// Stops the disk, and uploads a blob at another node. Returns the blob's path too.
+    fn with_fresh_link() -> (Self, String) {
+        let (writer, folder) = (Node::alone(), TempDir::new().unwrap());
         let (library, hold) = (folder.path().join("slow_disk.so"), folder.path().join("hold"));
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/outside/slow_disk.c");
         assert!(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
         let variables = [("LD_PRELOAD", &library), ("HOLD_FLUSHES", &hold)].map(|(name, path)| (name.into(), path.display().to_string()));
         let node = Node::start_with(Start { flags: vec!["--no-bootstrap".into()], variables: variables.into(), ..Start::default() });
-        node.introduce(other);
-        let first = other.upload("first.txt", b"first");
+        node.introduce(&writer);
+        let first = writer.upload("first.txt", b"first");
         eventually("the nodes replicate", || node.get(&first).status == 200);
-        Self { node, hold, _folder: folder }
+        fs::write(&hold, "").unwrap();
+        let path = writer.upload("a.txt", b"fresh");
+        (Self { node, hold, _writer: writer, _folder: folder }, path)
     }
 }
 
 #[test]
 fn a_fresh_link_works_at_a_node_whose_disk_is_slow() {
-    let writer = Node::alone();
-    let slow = Slow::beside(&writer);
-    fs::write(&slow.hold, "").unwrap();
-    let path = writer.upload("a.txt", b"fresh");
+    let (slow, path) = Slow::with_fresh_link();
     let answer = thread::scope(|scope| {
         scope.spawn(|| {
             thread::sleep(Duration::from_secs(2));
@@ -49,10 +50,7 @@ fn a_fresh_link_works_at_a_node_whose_disk_is_slow() {
 
 #[test]
 fn a_node_whose_disk_stands_still_does_not_deny_a_blob_that_it_has_heard_of() {
-    let writer = Node::alone();
-    let slow = Slow::beside(&writer);
-    fs::write(&slow.hold, "").unwrap();
-    let path = writer.upload("a.txt", b"fresh");
+    let (slow, path) = Slow::with_fresh_link();
     let answer = slow.node.get(&path);
     answer.problem(503);
     assert_eq!(answer.header("retry-after"), "1");
