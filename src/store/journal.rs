@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! record   sequence number (8), length of the body (4), checksum (16), body, zero padding to the end of the block
+//! mark     sequence number of the next record (8), zeros (4), checksum (16), zero padding to the end of the block
 //! ```
 //!
 //! Sizes are in bytes, and integers are big-endian. A record here is an entry of the journal, not the record of a blob.
@@ -15,9 +16,11 @@
 //!    ([`Journal::restart`], [`Journal::release`]). Each record starts a new block of 4 KiB, so an append never
 //!    rewrites a block of an earlier record.
 //! 3. Recovery replays a prefix of the records that includes every acknowledged record. An invalid last record is
-//!    treated as a torn write and erased. An invalid record that is followed by a valid record is corruption, and
-//!    recovery fails.
-//! 4. The file has a fixed size. Appends go to one half while the other half is checkpointed. A record that is too
+//!    treated as a torn write and erased. An invalid record that is followed by a valid record or by a mark is
+//!    corruption, and recovery fails.
+//! 4. A *commit mark* proves that the records before it were durable. It is written after each fsync, where the next record
+//!    will overwrite it. It is not synced itself, so a power cut may lose it.
+//! 5. The file has a fixed size. Appends go to one half while the other half is checkpointed. A record that is too
 //!    large for one half is refused, and the caller writes it directly to the database.
 
 use std::fs::{File, OpenOptions};
@@ -126,13 +129,27 @@ impl Journal {
         half
     }
 
-    /// Fails if there is a record behind the last readable one. Each record is appended after all before it are on
-    /// disk, so nothing can follow a record that a crash cut. Either a record was damaged, or the database is older
-    /// than its journal because it was restored without it.
+    /// The head of the mark for all records before `sequence`. It is no valid record, whose body would be empty.
+    fn mark(&self, sequence: u64) -> Vec<u8> {
+        [&sequence.to_be_bytes()[..], &[0; 4], &self.checksum(sequence, b"commit mark")].concat()
+    }
+
+    /// The sequence of the mark at `offset`, if there is one.
+    fn mark_at(&self, bytes: &[u8], offset: usize) -> Option<u64> {
+        let head = bytes.get(offset..offset + HEAD).filter(|head| head[8..12] == [0; 4])?;
+        let sequence = u64::from_be_bytes(*head.first_chunk()?);
+        (sequence > 0 && *head == self.mark(sequence)).then_some(sequence)
+    }
+
+    /// Fails if there is a record or a mark behind the last readable record. Each is written after all records before
+    /// it are on disk, so nothing can follow a record that a crash cut. Either a record was damaged, or the database is
+    /// older than its journal because it was restored without it.
     fn expect_no_later_record(&self, bytes: &[u8]) -> io::Result<()> {
         let later = self.sequence + 1..=u64::MAX;
-        let damaged = (0..bytes.len()).step_by(BLOCK).any(|offset| self.body_at(bytes, offset, later.clone()).is_some());
-        if damaged {
+        let is_later = |offset| {
+            self.body_at(bytes, offset, later.clone()).is_some() || self.mark_at(bytes, offset).is_some_and(|next| later.contains(&next))
+        };
+        if (0..bytes.len()).step_by(BLOCK).any(is_later) {
             Err(io::Error::new(io::ErrorKind::InvalidData, "the journal has a corrupt record, or the database is older than the journal"))
         } else {
             Ok(())
@@ -144,7 +161,9 @@ impl Journal {
     fn wipe_torn(&self, bytes: &[u8], records: &[(usize, Vec<u8>)]) -> io::Result<()> {
         let is_kept = |offset| records.iter().any(|(place, body)| (*place..place + blocks(body.len())).contains(&offset));
         let next = self.sequence.to_be_bytes();
-        let is_torn = |offset: &usize| bytes.get(*offset..).is_some_and(|rest| rest.starts_with(&next)) && !is_kept(*offset);
+        let is_torn = |offset: &usize| {
+            bytes.get(*offset..).is_some_and(|rest| rest.starts_with(&next)) && !is_kept(*offset) && self.mark_at(bytes, *offset).is_none()
+        };
         let torn: Vec<_> = (0..bytes.len()).step_by(BLOCK).filter(is_torn).collect();
         torn.iter().try_for_each(|offset| self.write(&[0; BLOCK], *offset))?;
         if torn.is_empty() { Ok(()) } else { self.sync() }
@@ -160,11 +179,11 @@ impl Journal {
         self.file.sync_data()
     }
 
-    /// Appends a record durably. Returns false, and writes nothing, if there is no room for it.
+    /// Appends a record durably. Returns false, and writes nothing, if there is no room for it and its mark.
     pub(super) fn append(&mut self, body: &[u8]) -> io::Result<bool> {
         let Ok(length) = u32::try_from(body.len()) else { return Ok(false) };
         let size = blocks(body.len());
-        if self.offset + size > self.start + self.half() {
+        if self.offset + size + BLOCK > self.start + self.half() {
             return Ok(false);
         }
         let mut record = Vec::with_capacity(size);
@@ -177,6 +196,9 @@ impl Journal {
         self.sync()?;
         self.offset += size;
         self.sequence += 1;
+        let mut mark = self.mark(self.sequence);
+        mark.resize(BLOCK, 0);
+        self.write(&mark, self.offset)?;
         Ok(true)
     }
 
@@ -272,7 +294,7 @@ mod tests {
     fn what_does_not_fit_is_refused_and_leaves_nothing() {
         let (_folder, path) = folder();
         let (mut journal, _) = open(&path, 1);
-        assert!(journal.append(&vec![1; SMALL / 2 - HEAD - BLOCK]).unwrap());
+        assert!(journal.append(&vec![1; SMALL / 2 - HEAD - 2 * BLOCK]).unwrap());
         assert!(!journal.append(&[2; BLOCK]).unwrap());
         assert!(journal.append(b"fits").unwrap() && !journal.append(b"full").unwrap());
         assert_eq!(open(&path, 1).1.last().unwrap(), b"fits");
@@ -285,7 +307,8 @@ mod tests {
         fill(&mut journal, &[&[9; 5000]]);
         let mut end = [0; BLOCK];
         journal.file.read_exact_at(&mut end, BLOCK as u64).unwrap();
-        journal.file.write_all_at(&[0; BLOCK], BLOCK as u64).unwrap();
+        // The crash has lost the second block, and came before the mark.
+        journal.file.write_all_at(&[0; 2 * BLOCK], BLOCK as u64).unwrap();
         assert!(open(&path, 1).1.is_empty());
         // Simulate a later record that ends alike and lacks its first block.
         journal.file.write_all_at(&end, BLOCK as u64).unwrap();
@@ -332,24 +355,29 @@ mod tests {
     }
 
     #[test]
-    fn damage_before_another_record_is_told() {
-        let (_folder, path) = folder();
-        let (mut journal, _) = open(&path, 1);
-        fill(&mut journal, &[b"1", b"2", b"3"]);
-        journal.file.write_all_at(b"x", (BLOCK + HEAD) as u64).unwrap();
-        assert_eq!(Journal::open(&path, KEY, 1, SMALL, Faults::default()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    fn damage_in_any_field_of_any_acknowledged_record_is_not_taken_for_a_torn_write() {
+        for record in 0..3 {
+            for field in [7, 11, 12, HEAD] {
+                let (_folder, path) = folder();
+                let (mut journal, _) = open(&path, 1);
+                fill(&mut journal, &[b"1", b"2", b"3"]);
+                assert_eq!(open(&path, 1).1.len(), 3, "an opening leaves the mark");
+                journal.file.write_all_at(b"x", (record * BLOCK + field) as u64).unwrap();
+                assert_eq!(Journal::open(&path, KEY, 1, SMALL, Faults::default()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+            }
+        }
     }
 
     #[test]
     fn a_journal_that_is_newer_than_its_database_is_refused() {
         let (_folder, path) = folder();
         let (mut journal, _) = open(&path, 1);
-        fill(&mut journal, &[b"1", b"2"]);
+        fill(&mut journal, &[b"1", b"2", b"3"]);
         journal.restart();
-        fill(&mut journal, &[b"3"]);
-        assert_eq!(open(&path, 3).1, [b"3"]);
-        assert_eq!(open(&path, 2).1, [b"2", b"3"], "nothing is written over yet of what it lacks");
-        assert_eq!(Journal::open(&path, KEY, 1, SMALL, Faults::default()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        fill(&mut journal, &[b"4"]);
+        assert_eq!(open(&path, 4).1, [b"4"]);
+        assert_eq!(open(&path, 3).1, [b"3", b"4"], "nothing is written over yet of what it lacks");
+        assert_eq!(Journal::open(&path, KEY, 2, SMALL, Faults::default()).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 
     proptest! {
@@ -399,6 +427,8 @@ mod tests {
                 if journal.append(&vec![9; torn]).unwrap() {
                     let at = journal.offset - blocks(torn);
                     let whole = std::fs::read(&path).unwrap()[at..journal.offset].to_vec();
+                    // The crash comes before the mark.
+                    journal.file.write_all_at(&before[journal.offset..][..BLOCK], journal.offset as u64).unwrap();
                     for (n, block) in whole.chunks(BLOCK).enumerate() {
                         let offset = at + n * BLOCK;
                         let old = before.get(offset..offset + block.len()).map_or_else(|| vec![0; block.len()], <[u8]>::to_vec);

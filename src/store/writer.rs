@@ -255,7 +255,8 @@ mod tests {
             let copy = tempfile::tempdir().unwrap();
             copy_dir(dir.path(), copy.path());
             let mut torn = journal.clone();
-            torn[cut..length].fill(0);
+            // The crash comes before the commit mark, which is in the next block.
+            torn[cut..length.next_multiple_of(4096) + 4096].fill(0);
             std::fs::write(copy.path().join("journal"), torn).unwrap();
             let crashed = Fixture::at(copy).unwrap();
             let is_whole = journal[cut..length].iter().all(|byte| *byte == 0);
