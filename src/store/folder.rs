@@ -21,6 +21,7 @@
 //! 3. A new database is created in `tmp/` and renamed when it is complete, so a crash during the first start is
 //!    harmless.
 
+pub mod checked_json;
 mod direct;
 pub(super) mod faults;
 

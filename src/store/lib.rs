@@ -17,7 +17,7 @@
 //!
 //! | module | subject |
 //! |---|---|
-//! | `folder` | the layout of the data folder, its lock and its format file; direct I/O; fault injection |
+//! | `folder` | the layout of the data folder, its lock and its format file; JSON with checksums; direct I/O; fault injection |
 //! | `opening` | startup and crash recovery |
 //! | `database` | the database file, the read-only degraded mode, and the return of free pages to the disk |
 //! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
@@ -78,6 +78,7 @@ pub use database::trim::Trimmer;
 use folder::Folder;
 pub use folder::OpenError;
 use folder::faults::Faults;
+pub use folder::{OpenError, checked_json};
 use gossip_cdn_protocol::log::outcome::PinChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};

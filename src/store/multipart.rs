@@ -10,7 +10,7 @@
 //! 1. Each part has one file, which is renamed into place after it and the part's bytes were synced. After a crash, a
 //!    part is either complete or absent.
 //! 2. Parts are not replicated. Other nodes learn only about the completed object.
-//! 3. Reading a part verifies its hash, and ends with an error if the part is corrupt.
+//! 3. Reading a part verifies its hash, and ends with an error if the part is corrupt. The JSON has a checksum.
 //! 4. Parts count for the node's space, except while they are joined. Otherwise no upload could be larger than half of
 //!    the space.
 
@@ -35,7 +35,7 @@ pub(super) use self::assembly::Assembly;
 use self::assembly::Slot;
 use super::bucket_usage::{RECORD_OVERHEAD, Unfinished, record_cost};
 use super::folder::{TempFile, make_dir};
-use super::{Booking, Store, Stored};
+use super::{Booking, Store, Stored, checked_json};
 
 /// Fewest bytes of a part that is not the last, as in S3.
 pub const MIN_PART: u64 = 5 << 20;
@@ -164,7 +164,7 @@ impl Multipart {
         blocking(move || {
             store.shared.require_room(0)?;
             let file = store.shared.folder.temporary()?;
-            store.shared.folder.write(&file, 0, &serde_json::to_vec(&plan)?)?;
+            store.shared.folder.write(&file, 0, &checked_json::to_vec(&plan)?)?;
             make_dir(&dir)?;
             file.keep(&dir, PLAN)?;
             store.shared.unfinished.lock().begin(id, plan.object.bucket.clone(), plan.cost());
@@ -177,7 +177,7 @@ impl Multipart {
     /// What it will become.
     pub async fn plan(&self) -> io::Result<Plan> {
         let path = self.dir().join(PLAN);
-        blocking(move || Ok(serde_json::from_slice(&fs::read(path)?)?)).await
+        blocking(move || checked_json::from_slice(&fs::read(path)?)).await
     }
 
     /// When it began or last got a part, by the clock of the file system.
@@ -297,7 +297,7 @@ impl PartWriter {
             let Self { upload, number, file, slot, hasher, .. } = *self;
             let (size, hash, offset) = (hasher.count(), ContentHash(hasher.finalize().into()), slot.as_ref().map(|slot| slot.offset));
             let (part, unfinished) = (StoredPart { number, size, written, digests, hash, offset }, &upload.store.shared.unfinished);
-            let json = serde_json::to_vec(&part)?;
+            let json = checked_json::to_vec(&part)?;
             file.file.write_all_at(&[&json[..], &(json.len() as u64).to_be_bytes()].concat(), part.own_bytes())?;
             if let Some(slot) = &slot {
                 slot.file.sync_data()?;
@@ -358,7 +358,7 @@ pub(super) fn count_unfinished(uploads: &Path) -> io::Result<Unfinished> {
     let mut unfinished = Unfinished::default();
     for id in names_in::<Uuid>(uploads)? {
         let dir = uploads.join(id.to_string());
-        let Some(plan) = fs::read(dir.join(PLAN)).ok().and_then(|json| serde_json::from_slice::<Plan>(&json).ok()) else { continue };
+        let Some(plan) = fs::read(dir.join(PLAN)).ok().and_then(|json| checked_json::from_slice::<Plan>(&json).ok()) else { continue };
         unfinished.begin(id, plan.object.bucket.clone(), plan.cost());
         // The shared file has holes where parts are missing.
         unfinished.add_shared(id, dir.join(SHARED).metadata().map_or(0, |shared| shared.len().min(shared.blocks() * 512)));
@@ -377,7 +377,7 @@ fn describe(path: &Path) -> io::Result<StoredPart> {
     let length = u64::from_be_bytes(length);
     let mut json = vec![0; usize::try_from(length).unwrap_or(usize::MAX).min(MAX_DESCRIPTION)];
     file.read_exact_at(&mut json, end.saturating_sub(length))?;
-    Ok(serde_json::from_slice(&json)?)
+    checked_json::from_slice(&json)
 }
 
 /// The names in a folder that are a `T`.

@@ -1,4 +1,5 @@
-//! Keeps a node's [`Purges`] on the disk, as lines of JSON: a snapshot, and the lists that were taken in since.
+//! Keeps a node's [`Purges`] on the disk, as lines of JSON with checksums: a snapshot, and the lists that were taken in
+//! since.
 //!
 //! The entries of the cache are valid only together with this file. If it is missing, damaged or another node's, the
 //! cache starts empty. So if the file cannot be written, deleting it is enough to keep every purge in force.
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::purge::{PurgeList, Purges};
+use gossip_cdn_store::checked_json;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
@@ -95,15 +97,22 @@ impl PurgeLog {
 }
 
 fn line(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
-    Ok([serde_json::to_vec(value)?, b"\n".to_vec()].concat())
+    Ok([checked_json::to_vec(value)?, b"\n".to_vec()].concat())
 }
 
-/// A last line without its end was never confirmed.
+/// The value of a line. Its last byte may be anything, so that damage to the line break does not pass for a crash.
+fn parse<T: serde::de::DeserializeOwned>(line: &[u8]) -> Option<T> {
+    checked_json::from_slice(line.split_last()?.1).ok()
+}
+
 fn replay(text: &str, node: NodeId) -> Option<Purges> {
-    let mut lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
-    let (owner, mut purges): (NodeId, Purges) = serde_json::from_str(lines.next()?).ok()?;
+    let mut lines = text.as_bytes().split_inclusive(|byte| *byte == b'\n');
+    let (owner, mut purges): (NodeId, Purges) = parse(lines.next()?)?;
     for line in lines {
-        let (author, list) = serde_json::from_str(line).ok()?;
+        let Some((author, list)) = parse(line) else {
+            // A last line without its end was never confirmed.
+            if line.ends_with(b"\n") { return None } else { break }
+        };
         purges.take(author, list);
     }
     purges.on_start();
@@ -128,6 +137,24 @@ mod tests {
             fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join(FILE), text)).unwrap();
             let again = PurgeLog::open(&folder, opener).unwrap();
             assert_eq!((targets.iter().all(|target| again.read().cover(before, target)), folder.exists()), (is_kept, is_kept));
+        }
+    }
+
+    #[test]
+    fn no_flipped_bit_undoes_a_purge() {
+        let (folder, node) = (tempfile::tempdir().unwrap(), NodeId::from_public_key(&[1; 32]));
+        let targets = ["/a", "/b"].map(|path| [PurgeTarget::url("a", path)]);
+        let log = PurgeLog::open(&folder.path().join("cache"), node).unwrap();
+        let before = log.read().number();
+        for target in &targets {
+            log.take(node, |purges| vec![(node, purges.next(node, 0, target))]).unwrap();
+        }
+        let intact = fs::read(log.folder.join(FILE)).unwrap();
+        for at in 0..intact.len() {
+            let mut bytes = intact.clone();
+            bytes[at] ^= 1;
+            let replayed = replay(str::from_utf8(&bytes).unwrap(), node);
+            assert!(replayed.is_none_or(|purges| targets.iter().all(|target| purges.cover(before, target))), "{at}");
         }
     }
 }
