@@ -333,7 +333,7 @@ async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerCont
         let found = match context.store.payload(hash).map_err(|fault| errors::unable(&fault))? {
             Some(PayloadReader::Inline(bytes)) => Some(bytes),
             // It is not small, so a correct node does not ask for it here.
-            Some(PayloadReader::File { .. } | PayloadReader::Unread(_)) | None => None,
+            Some(PayloadReader::File(_)) | None => None,
         };
         // The reader limits the answer's size. Payloads beyond the limit are marked as absent, and the reader asks
         // again.

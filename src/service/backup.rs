@@ -7,7 +7,6 @@
 //! 4. A node sends one backup at a time, and buffers only a few frames for it.
 
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -181,11 +180,7 @@ impl Source {
         let read = move || match reader {
             // A small payload fits into one frame.
             PayloadReader::Inline(bytes) => Ok(bytes),
-            PayloadReader::Unread(reading) => reading.read(offset, length).map_err(io::Error::other),
-            PayloadReader::File { file, .. } => {
-                let mut bytes = vec![0; length];
-                file.read_exact_at(&mut bytes, offset).map(|()| bytes.into())
-            }
+            PayloadReader::File(file) => file.read(offset, length).map_err(io::Error::other),
         };
         spawn_blocking(read).await?
     }

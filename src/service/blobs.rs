@@ -11,11 +11,10 @@
 //! | `recent` | the latest uploads that may have only one copy |
 //! | `names` | the names by which a repeated request takes effect only once |
 //! | `news` | waiting for a record that is on its way here |
-//! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
+//! | `open`, `stream` | downloads, from the local store or from a peer |
 //! | `queries` | lists of blobs, and the nodes that have their copies |
 //! | `demand` | when ranges of a payload justify fetching all of it |
 
-mod buffers;
 mod demand;
 mod names;
 mod news;

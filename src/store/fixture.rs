@@ -124,8 +124,7 @@ impl Store {
 pub(super) fn bytes(store: &Store, hash: ContentHash) -> Option<Vec<u8>> {
     match store.payload(hash).unwrap()? {
         super::PayloadReader::Inline(bytes) => Some(bytes.to_vec()),
-        super::PayloadReader::File { file, size } => Some(read(&file, size)),
-        super::PayloadReader::Unread(reading) => match reading.read(0, usize::try_from(reading.size()).unwrap()) {
+        super::PayloadReader::File(file) => match file.read(0, usize::try_from(file.size()).unwrap()) {
             Ok(bytes) => Some(bytes.to_vec()),
             Err(super::ReadError::Damaged) => None,
             Err(super::ReadError::Local(error)) => panic!("{error}"),
@@ -142,12 +141,6 @@ impl Drop for Fixture {
 #[expect(clippy::disallowed_methods, reason = "a test has no app to make its threads")]
 pub(super) fn start(writer: Writer) -> JoinHandle<Result<(), StoreError>> {
     std::thread::Builder::new().spawn(move || writer.run()).unwrap()
-}
-
-pub(super) fn read(file: &std::fs::File, size: u64) -> Vec<u8> {
-    let mut bytes = vec![0; usize::try_from(size).unwrap()];
-    std::os::unix::fs::FileExt::read_exact_at(file, &mut bytes, 0).unwrap();
-    bytes
 }
 
 /// The files below a folder, in order.

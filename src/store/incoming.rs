@@ -261,6 +261,7 @@ impl Part {
         let expected = || self.arrival.state().parts.expects(self.lease) == Some(leaf.offset);
         if expected() {
             self.arrival.data.file.write_all_at(&leaf.data, leaf.offset).map_err(ReceiveError::Local)?;
+            self.shared.checksums.learn(self.arrival.hash, leaf.offset, &leaf.data);
         }
         let mut state = self.arrival.state();
         // The bytes are written before they are counted, so that readers see only bytes that are there.
@@ -323,15 +324,12 @@ mod tests {
     use gossip_cdn_protocol::{Content, Record, Store as _};
     use proptest::prelude::*;
 
-    use super::super::fixture::{Fixture, blob, content, noise, read, write};
-    use super::super::{Arriving, Stalled};
+    use super::super::Stalled;
+    use super::super::fixture::{Fixture, blob, content, noise, write};
     use super::*;
 
-    impl Store {
-        /// A reader of a large payload, if a transfer of it is under way.
-        fn arriving(&self, hash: ContentHash) -> Option<Arriving> {
-            self.shared.arrivals.reader(hash)
-        }
+    fn read(file: &crate::FileReader, length: u64) -> Vec<u8> {
+        file.read(0, usize::try_from(length).unwrap()).unwrap().to_vec()
     }
 
     impl Incoming {
@@ -619,6 +617,20 @@ mod tests {
         assert!(node.store.arriving(hash).is_none());
         assert_eq!(reader.wait_beyond(SIZE).await, Ok(SIZE));
         assert!(read(&reader.file(), SIZE) == bytes);
+    }
+
+    #[tokio::test]
+    async fn a_bit_that_flips_after_its_arrival_reaches_no_reader_of_the_transfer() {
+        let bytes = bytes(SIZE, 1);
+        let hash = ContentHash::of(&bytes);
+        let (holder, node) = two_nodes(&bytes).await;
+        let incoming = begin(&node, hash, SIZE);
+        let short = encoded(&holder, hash, 0..SIZE);
+        part(&incoming).receive(&short[..short.len() / 2]).unwrap_err();
+        incoming.arrival.data.file.write_all_at(&[!bytes[0]], 0).unwrap();
+        let file = node.store.arriving(hash).unwrap().file();
+        assert!(matches!(file.read(0, 1), Err(crate::ReadError::Damaged)) && file.read_if_cached(0, 1).is_none());
+        assert_eq!(file.read(GROUP, 1).unwrap()[0], bytes[16 << 10]);
     }
 
     #[tokio::test]

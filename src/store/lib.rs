@@ -19,7 +19,7 @@
 //! |---|---|
 //! | `folder` | the layout of the data folder, its lock and its format file; JSON with checksums; direct I/O; fault injection |
 //! | `opening` | startup and crash recovery |
-//! | `database` | the database file, the read-only degraded mode, and the return of free pages to the disk |
+//! | `database` | the database file and its checksums, the read-only degraded mode, and the return of free pages to the disk |
 //! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
 //! | `journal` | the write-ahead log |
 //! | `view` | snapshot reads (MVCC) over the tables and the memtables |
@@ -96,15 +96,15 @@ pub use objects::schedule::{ScheduledTask, Subject};
 pub use objects::versions::VersionPage;
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 use parking_lot::Mutex;
+use payloads::checksums::Checksums;
 pub use payloads::damage::DamageCounts;
 use payloads::damage::{Damages, Evidence, Noted};
+pub use payloads::file_reader::{FileReader, ReadError};
 use payloads::hot::Hot;
-pub use payloads::hot::read_if_cached;
 pub use payloads::pins::Pin;
 use payloads::pins::Pins;
 pub use payloads::tree::{decode, groups};
-use payloads::verified::Verified;
-pub use payloads::{Encoder, FirstReading, PayloadReader, PutError, ReadError};
+pub use payloads::{Encoder, PayloadReader, PutError};
 use redb::Error;
 pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
@@ -278,7 +278,7 @@ struct Shared {
     pins: Pins,
     arrivals: Arrivals,
     traffic: Mutex<TrafficCounts>,
-    verified: Verified,
+    checksums: Arc<Checksums>,
     damages: Damages,
     opened: tokio::time::Instant,
     usage: Mutex<Usage>,
@@ -453,8 +453,8 @@ impl Store {
         reading(|| Ok(list::page(&self.shared, query)))?
     }
 
-    /// A payload; `None` if it is not here or its copy is damaged. On the first read since the start, a small payload
-    /// is checked at once and a large one when its bytes are read.
+    /// A payload; `None` if it is not here or its copy is damaged. A small payload is verified at once, and a large one
+    /// whenever its bytes are read.
     pub fn payload(&self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
         payloads::open(&self.shared, None, hash)
     }
@@ -545,14 +545,14 @@ impl ReadView {
             return Ok(Some(PayloadReader::Inline(bytes)));
         }
         let reader = payloads::open(&shared, Some(view).filter(|_| !noted.contains_key(&hash)), hash)?;
-        if let Some(PayloadReader::Unread(reading)) = &reader
-            && let Some(object) = reading.object()
+        if let Some(PayloadReader::File(file)) = &reader
+            && let Some(object) = file.object()
         {
             object.recall();
         }
         let Some(reader) = reader else { return Ok(None) };
         shared.space.on_read(hash);
-        Ok(shared.hot.keep(hash, reader).map_err(|evidence| shared.note_damage(hash, evidence)).ok())
+        Ok(Some(shared.hot.keep(hash, reader)))
     }
 }
 
@@ -560,7 +560,6 @@ impl Shared {
     /// Notes that the copy of a payload is damaged. The payload is no longer here for readers, and the next commit
     /// removes its rows.
     fn note_damage(&self, hash: ContentHash, evidence: Evidence) {
-        self.verified.forget(hash);
         self.damages.note(hash, evidence);
         self.queue.wake();
     }

@@ -39,7 +39,6 @@ use super::payloads::damage::{DamageCounts, Damages, Evidence};
 use super::payloads::hot::Hot;
 use super::payloads::pins::Pins;
 use super::payloads::presence;
-use super::payloads::verified::Verified;
 use super::space::SpaceState;
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
@@ -83,7 +82,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         pins: Pins::default(),
         arrivals: Arrivals::default(),
         traffic: Mutex::default(),
-        verified: Verified::default(),
+        checksums: Arc::default(),
         damages,
         opened: tokio::time::Instant::now(),
         journal_backlog: bytes.into(),

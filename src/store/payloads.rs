@@ -1,37 +1,38 @@
 //! Reads payloads (blob contents) for clients and for other nodes. Reads verify the content hash to detect bit rot.
 //!
-//! 1. After startup, each part of a payload is verified the first time that any client reads it ([`verified`]). A large
-//!    payload is verified every time it is sent to another node.
+//! 1. Every byte is verified each time that it is read from the disk: a small payload against its hash, and a large one
+//!    by its [`FileReader`].
 //! 2. A copy that fails verification counts as missing from then on ([`damage`]). So does a copy whose file is missing,
 //!    has the wrong length, or gives an I/O error.
 //!
 //! Garbage collection does not interrupt a reader. The file is only unlinked, and its space is freed when the last
 //! reader closes it.
 
+mod buffers;
+pub(super) mod checksums;
 pub(super) mod covered;
 pub(super) mod damage;
+pub(super) mod file_reader;
 pub(super) mod hot;
 pub(super) mod medium;
 pub(super) mod pins;
 pub(super) mod presence;
 pub(super) mod tree;
-pub(super) mod verified;
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
 use damage::Evidence;
+use file_reader::{FileReader, is_damage};
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use medium::Medium;
 use redb::Error;
-use tree::{GROUP, TREELESS_MAX, Tree};
-use verified::Groups;
+use tree::{GROUP, Tree};
 
-use super::remote::object::RemoteObject;
 use super::view::View;
 use super::{Shared, Store, reading, tables};
 
@@ -40,15 +41,8 @@ use super::{Shared, Store, reading, tables};
 pub enum PayloadReader {
     /// All its bytes, checked.
     Inline(Bytes),
-    /// Its file, all of which was checked since the start. Read it with `read_at`.
-    File {
-        /// The file, open.
-        file: Arc<File>,
-        /// Its length in bytes.
-        size: u64,
-    },
-    /// Its file, of which some groups have not been read since the start, or its object in the remote tier.
-    Unread(FirstReading),
+    /// Its file, or its object in the remote tier.
+    File(FileReader),
 }
 
 impl PayloadReader {
@@ -56,129 +50,9 @@ impl PayloadReader {
     pub fn size(&self) -> u64 {
         match self {
             Self::Inline(bytes) => bytes.len() as u64,
-            Self::File { size, .. } => *size,
-            Self::Unread(reading) => reading.size,
+            Self::File(file) => file.size(),
         }
     }
-}
-
-/// Why bytes cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    /// The bytes are not those of the payload. It is missing now, and has to come from another node.
-    #[error("this node's copy of the payload is corrupt")]
-    Damaged,
-    /// The operating system refuses the read.
-    #[error("cannot read the payload: {0}")]
-    Local(#[from] io::Error),
-}
-
-/// The first reading of a large payload since the start. It checks what it reads, except groups checked before.
-#[derive(Clone)]
-pub struct FirstReading {
-    /// Weak, so that a slow reader does not keep the store from being closed.
-    shared: Weak<Shared>,
-    hash: ContentHash,
-    size: u64,
-    medium: Medium,
-    /// `None` if the payload is so short that it has no tree. Then it is checked whole.
-    tree: Option<Arc<File>>,
-    pub(super) groups: Arc<Groups>,
-}
-
-impl std::fmt::Debug for FirstReading {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FirstReading").field("hash", &self.hash).field("size", &self.size).finish_non_exhaustive()
-    }
-}
-
-impl FirstReading {
-    /// Begins to read the file or object of a payload, with its tree. Returns `None` and notes the damage if one of
-    /// them is gone or the file has another length.
-    pub(super) fn of(shared: &Arc<Shared>, hash: ContentHash, size: u64, medium: Medium) -> io::Result<Option<Self>> {
-        let has_tree = size > TREELESS_MAX as u64;
-        let tree = match has_tree.then(|| File::open(shared.folder.outboard(hash))).transpose() {
-            Ok(tree) => tree.map(Arc::new),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
-        if has_tree != tree.is_some()
-            || matches!(&medium, Medium::File(file) if file.metadata().is_ok_and(|metadata| metadata.len() != size))
-        {
-            shared.note_damage(hash, medium.evidence());
-            return Ok(None);
-        }
-        let groups = shared.verified.groups(hash, size);
-        Ok(Some(Self { shared: Arc::downgrade(shared), hash, size, medium, tree, groups }))
-    }
-
-    /// The object that it reads, if it reads from the remote tier.
-    pub(crate) fn object(&self) -> Option<&RemoteObject> {
-        if let Medium::Object(object) = &self.medium { Some(object) } else { None }
-    }
-
-    /// Whether it reads from the remote tier. Then it checks the bytes of every read.
-    pub fn is_from_remote(&self) -> bool {
-        self.object().is_some()
-    }
-
-    /// Length of the payload in bytes.
-    pub fn size(&self) -> u64 {
-        self.size
-    }
-
-    /// Reads `length` bytes from `offset` on, and checks that they are the payload's. Blocks.
-    pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadError> {
-        let end = offset.saturating_add(length as u64);
-        if end > self.size || length == 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "the requested byte range is empty or extends past the end of the payload",
-            )
-            .into());
-        }
-        let mut groups = offset / GROUP as u64..end.div_ceil(GROUP as u64);
-        let is_known = !self.is_from_remote() && self.groups.have(groups.clone());
-        if self.tree.is_none() && !is_known {
-            groups = 0..self.size.div_ceil(GROUP as u64);
-        }
-        let from = groups.start * GROUP as u64;
-        let to = (groups.end * GROUP as u64).min(self.size);
-        let mut bytes = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
-        let read = self.medium.read_exact_at(from, &mut bytes).and_then(|()| if is_known { Ok(()) } else { self.check(from, &bytes) });
-        if let Err(error) = read {
-            let is_damaged = is_damage(&error);
-            if let Some(shared) = self.shared.upgrade().filter(|_| is_damaged) {
-                shared.note_damage(self.hash, self.medium.evidence());
-            }
-            return Err(if is_damaged { ReadError::Damaged } else { error.into() });
-        }
-        if !self.is_from_remote()
-            && self.groups.add(groups)
-            && let Some(shared) = self.shared.upgrade()
-        {
-            shared.verified.add(self.hash);
-        }
-        let start = usize::try_from(offset - from).map_err(io::Error::other)?;
-        Ok(Bytes::from(bytes).slice(start..start + length))
-    }
-
-    /// Fails with [`io::ErrorKind::InvalidData`] unless these groups are those of the payload. Without a tree, `groups`
-    /// must be all of them.
-    fn check(&self, from: u64, groups: &[u8]) -> io::Result<()> {
-        match &self.tree {
-            Some(tree) => Ok(Tree { hash: self.hash, size: self.size, outboard: tree }.check(from, groups)?),
-            None if ContentHash::of(groups) == self.hash => Ok(()),
-            None => Err(io::ErrorKind::InvalidData.into()),
-        }
-    }
-}
-
-/// Whether an error means that a file does not hold what was written: it is shorter, its bytes are wrong, or the disk
-/// cannot read them.
-fn is_damage(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData)
-        || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }
 
 /// Why a payload from a peer was not stored.
@@ -217,12 +91,11 @@ pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: Conte
             Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
             Some(PayloadPlace::File(size)) => size,
         };
-        let unread = |medium| FirstReading::of(shared, hash, size, medium).map(|reading| reading.map(PayloadReader::Unread));
+        let read = |medium| FileReader::open(shared, hash, size, medium).map(|file| file.map(PayloadReader::File));
         let opened = match File::open(shared.folder.payload(hash)) {
-            Ok(file) if shared.verified.is_whole(hash) => Ok(Some(PayloadReader::File { file: Arc::new(file), size })),
-            Ok(file) => unread(Medium::File(Arc::new(file))),
+            Ok(file) => read(Medium::File(Arc::new(file))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => match shared.object(hash, size)? {
-                Some(object) => unread(Medium::Object(object)),
+                Some(object) => read(Medium::Object(object)),
                 // The payload was collected between the look-up and the opening: look again.
                 None => continue,
             },
@@ -237,12 +110,9 @@ pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: Conte
 
 /// A small payload, if its bytes match its hash.
 fn small(shared: &Shared, hash: ContentHash, bytes: Bytes) -> Option<PayloadReader> {
-    if !shared.verified.is_whole(hash) {
-        if ContentHash::of(&bytes) != hash {
-            shared.note_damage(hash, Evidence::Inline);
-            return None;
-        }
-        shared.verified.add(hash);
+    if ContentHash::of(&bytes) != hash {
+        shared.note_damage(hash, Evidence::Inline);
+        return None;
     }
     Some(PayloadReader::Inline(bytes))
 }
@@ -265,20 +135,13 @@ pub struct Encoder {
     shared: Arc<Shared>,
     hash: ContentHash,
     payload: PayloadReader,
-    /// `None` if the payload is so short that it has no tree.
-    outboard: Option<File>,
 }
 
 impl Store {
     /// Opens a payload and its tree for a peer; `None` if the payload is not here.
     pub fn encoder(&self, hash: ContentHash) -> io::Result<Option<Encoder>> {
-        let Some(payload) = self.payload(hash).map_err(io::Error::other)? else { return Ok(None) };
-        match (payload.size() > TREELESS_MAX as u64).then(|| File::open(self.shared.folder.outboard(hash))).transpose() {
-            Ok(outboard) => Ok(Some(Encoder { shared: Arc::clone(&self.shared), hash, payload, outboard })),
-            // The payload was collected just now.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        let payload = self.payload(hash).map_err(io::Error::other)?;
+        Ok(payload.map(|payload| Encoder { shared: Arc::clone(&self.shared), hash, payload }))
     }
 
     /// Opens a payload and encodes a range of it ([`Encoder::encode`]). Returns false if the payload is not here.
@@ -298,7 +161,7 @@ impl Encoder {
     /// Every group is checked before it is written, so a damaged copy ends the stream with
     /// [`io::ErrorKind::InvalidData`].
     pub fn encode(self, range: Range<u64>, sink: impl Write) -> io::Result<()> {
-        let Self { shared, hash, payload, outboard } = self;
+        let Self { shared, hash, payload } = self;
         let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
         if range.start > range.end || range.end > payload.size() || ![range.start, range.end].iter().all(bounds) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the byte range is outside the payload or not aligned to 16 KiB"));
@@ -306,10 +169,10 @@ impl Encoder {
         if range.is_empty() {
             return Ok(());
         }
-        let (medium, size) = match payload {
+        let size = payload.size();
+        let FileReader { medium, tree: outboard, .. } = match payload {
             PayloadReader::Inline(bytes) => return tree::encode_whole(hash, &bytes, &range, sink),
-            PayloadReader::File { file, size } => (Medium::File(file), size),
-            PayloadReader::Unread(FirstReading { medium, size, .. }) => (medium, size),
+            PayloadReader::File(file) => file,
         };
         let encoded = if let Some(outboard) = &outboard {
             Tree { hash, size, outboard }.encode(&medium, &range, sink).map_err(io::Error::from)
@@ -334,6 +197,8 @@ mod tests {
     use super::super::DamageCounts;
     use super::super::fixture::{Fixture, blob, content, noise, write};
     use super::super::folder::Folder;
+    use super::file_reader::ReadError;
+    use super::tree::TREELESS_MAX;
     use super::*;
 
     async fn with_payload(bytes: &[u8]) -> (Fixture, ContentHash) {
@@ -390,7 +255,6 @@ mod tests {
     async fn restarted(bytes: &[u8], spoil: impl FnOnce(&Fixture)) -> (Fixture, ContentHash) {
         let (fixture, hash) = with_payload(bytes).await;
         let record = fixture.store.blob(blob(1)).unwrap().unwrap();
-        assert!(matches!(fixture.store.payload(hash).unwrap(), Some(PayloadReader::File { .. } | PayloadReader::Inline(_))));
         fixture.persist(&[(blob(2), &record)]).await;
         fixture.fill_tables().await;
         spoil(&fixture);
@@ -404,10 +268,10 @@ mod tests {
         FileExt::write_all_at(&file, &[byte[0] ^ 1], offset).unwrap();
     }
 
-    fn first_reading(fixture: &Fixture, hash: ContentHash) -> FirstReading {
+    fn file_reader(fixture: &Fixture, hash: ContentHash) -> FileReader {
         match fixture.store.payload(hash).unwrap() {
-            Some(PayloadReader::Unread(reading)) => reading,
-            other => panic!("not to be read first but {other:?}"),
+            Some(PayloadReader::File(file)) => file,
+            other => panic!("not a file but {other:?}"),
         }
     }
 
@@ -421,24 +285,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_not_read_since_the_start_is_checked_once() {
+    async fn any_range_of_a_file_can_be_read() {
         let bytes = noise(70 * GROUP + 5, 1);
         let (fixture, hash) = restarted(&bytes, |_| ()).await;
-        let first = first_reading(&fixture, hash);
+        let first = file_reader(&fixture, hash);
         for range in [0..1, GROUP - 1..GROUP + 1, 5 * GROUP + 3..7 * GROUP, 70 * GROUP..70 * GROUP + 5] {
             assert_eq!(first.read(range.start as u64, range.len()).unwrap(), bytes[range]);
         }
         for (start, length) in [(0, 0), (0, bytes.len() + 1), (u64::MAX, 1)] {
             assert!(matches!(first.read(start, length), Err(ReadError::Local(_))));
         }
-        // The disk changes behind the store's back. Groups that were read before are not checked again.
-        flip(&fixture.store.shared.folder.payload(hash), 6 * GROUP as u64);
-        assert!(first_reading(&fixture, hash).read(6 * GROUP as u64, 1).is_ok());
-        flip(&fixture.store.shared.folder.payload(hash), 6 * GROUP as u64);
-        assert_eq!(first_reading(&fixture, hash).read(0, bytes.len()).unwrap(), bytes);
-        assert!(matches!(fixture.store.payload(hash).unwrap(), Some(PayloadReader::File { .. })), "now all of it was read");
-        let fixture = fixture.reopened();
-        assert!(matches!(fixture.store.payload(hash).unwrap(), Some(PayloadReader::Unread(_))), "since that start");
+        assert_eq!(first.read(0, bytes.len()).unwrap(), bytes);
+    }
+
+    #[tokio::test]
+    async fn a_bit_that_flips_in_a_running_store_reaches_no_reader_whether_it_was_read_before_or_not() {
+        for (size, was_read) in [(10 * GROUP, false), (10 * GROUP, true), (70 * GROUP, false), (70 * GROUP, true)] {
+            let bytes = noise(size, 1);
+            let (fixture, hash) = with_payload(&bytes).await;
+            let file = file_reader(&fixture, hash);
+            if was_read {
+                assert_eq!(file.read(0, size).unwrap(), bytes);
+                // Some file systems cannot tell what is in memory.
+                assert!(file.read_if_cached(5, GROUP).is_none_or(|found| found == bytes[5..5 + GROUP]));
+            }
+            flip(&fixture.store.shared.folder.payload(hash), 6 * GROUP as u64);
+            assert_eq!(file.read_if_cached(6 * GROUP as u64 + 9, 1), None);
+            assert!(matches!(file.read(6 * GROUP as u64 + 9, 1), Err(ReadError::Damaged)));
+            assert_missing(&fixture, hash).await;
+        }
     }
 
     #[tokio::test]
@@ -447,7 +322,7 @@ mod tests {
         let (holder, _) = with_payload(&bytes).await;
         let spoil = |fixture: &Fixture| flip(&fixture.store.shared.folder.payload(ContentHash::of(&bytes)), 5 * GROUP as u64 + 7);
         let (fixture, hash) = restarted(&bytes, spoil).await;
-        let first = first_reading(&fixture, hash);
+        let first = file_reader(&fixture, hash);
         assert_eq!(first.read(0, 5 * GROUP).unwrap(), bytes[..5 * GROUP]);
         assert!(matches!(first.read(4 * GROUP as u64, 2 * GROUP), Err(ReadError::Damaged)));
         assert_missing(&fixture, hash).await;
@@ -463,7 +338,6 @@ mod tests {
         part.receive(&encoded[..]).unwrap();
         drop(part);
         incoming.finish().await.unwrap();
-        assert!(matches!(fixture.store.payload(hash).unwrap(), Some(PayloadReader::File { .. })), "what arrived was checked");
         assert!(fixture.bytes(hash) == Some(bytes));
         assert_eq!((fixture.store.usage().damaged, fixture.store.damage().replaced), (0, 1));
         assert_eq!(fixture.store.missing(None, 9).unwrap(), []);
@@ -491,7 +365,7 @@ mod tests {
         for offset in [0, 64, 5 * 64] {
             let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.outboard(hash), offset)).await;
             assert!(
-                matches!(first_reading(&fixture, hash).read(0, bytes.len()), Err(ReadError::Damaged)),
+                matches!(file_reader(&fixture, hash).read(0, bytes.len()), Err(ReadError::Damaged)),
                 "without its tree nothing is sure"
             );
             assert_missing(&fixture, hash).await;
@@ -502,11 +376,11 @@ mod tests {
     async fn a_file_without_a_tree_is_checked_whole_when_any_of_it_is_read_first() {
         let bytes = noise(10 * GROUP + 5, 1);
         let (fixture, hash) = restarted(&bytes, |_| ()).await;
-        assert_eq!(first_reading(&fixture, hash).read(7 * GROUP as u64 + 3, 10).unwrap(), bytes[7 * GROUP + 3..7 * GROUP + 13]);
-        assert!(matches!(fixture.store.payload(hash).unwrap(), Some(PayloadReader::File { .. })), "all of it was read");
+        assert_eq!(file_reader(&fixture, hash).read(7 * GROUP as u64 + 3, 10).unwrap(), bytes[7 * GROUP + 3..7 * GROUP + 13]);
+        assert!(fixture.store.shared.checksums.confirm(hash, 0, &bytes), "all of it was read");
         for offset in [0, 7 * GROUP as u64, 10 * GROUP as u64 + 4] {
             let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), offset)).await;
-            assert!(matches!(first_reading(&fixture, hash).read(5 * GROUP as u64, 1), Err(ReadError::Damaged)));
+            assert!(matches!(file_reader(&fixture, hash).read(5 * GROUP as u64, 1), Err(ReadError::Damaged)));
             assert_missing(&fixture, hash).await;
         }
     }
@@ -557,7 +431,7 @@ mod tests {
         let bytes = noise(100_000, 1);
         let hash = ContentHash::of(&bytes);
         let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), 7)).await;
-        let first = first_reading(&fixture, hash);
+        let first = file_reader(&fixture, hash);
         // A client uploads the same bytes before the damage is found. The damage concerns the old file.
         let stored = fixture.upload(&bytes).await;
         assert!(matches!(first.read(0, 1), Err(ReadError::Damaged)));
@@ -567,7 +441,7 @@ mod tests {
         // While the payload is pinned, nothing is unlinked.
         let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), 7)).await;
         let pin = super::super::Pin::new(&fixture.store.shared, hash);
-        assert!(matches!(first_reading(&fixture, hash).read(0, 1), Err(ReadError::Damaged)));
+        assert!(matches!(file_reader(&fixture, hash).read(0, 1), Err(ReadError::Damaged)));
         assert_missing(&fixture, hash).await;
         assert_eq!(fixture.files("payloads").len(), 1);
         drop(fixture.upload(&bytes).await);

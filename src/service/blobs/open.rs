@@ -6,8 +6,8 @@
 //! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its size differs from
 //!    the size in the record.
 //! 3. If a payload is not to be stored here, it is passed on from a peer ([`Opened::is_kept`]).
-//! 4. The first read of a payload after startup verifies its hash. A corrupt payload counts as missing, so it is
-//!    fetched again from another node (read repair).
+//! 4. The store verifies every byte that is read. A corrupt payload counts as missing, so it is fetched again from
+//!    another node (read repair).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -84,7 +84,7 @@ impl Opened {
 
     /// The node that sends the bytes, if they are passed on while they arrive.
     pub fn holder(&self) -> Option<NodeId> {
-        if let Source::Arriving(arriving) = &self.source { arriving.source() } else { None }
+        if let Source::Arriving(arriving, _) = &self.source { arriving.source() } else { None }
     }
 
     /// A part, if it is small and in memory.
@@ -103,12 +103,13 @@ impl Opened {
 impl Wanted {
     /// Whether the copy here can be read. Reads one byte, because errors cannot be reported after the answer has begun.
     async fn is_right(&self, reader: &PayloadReader, from: u64) -> Result<bool, Error> {
-        let PayloadReader::Unread(reading) = reader else { return Ok(true) };
-        if reading.size() != self.missing.size || from >= reading.size() {
+        let PayloadReader::File(file) = reader else { return Ok(true) };
+        if file.size() != self.missing.size || from >= file.size() || file.read_if_cached(from, 1).is_some() {
             return Ok(true);
         }
-        let (reading, is_from_remote) = (reading.clone(), reading.is_from_remote());
-        match spawn_blocking(move || reading.read(from, 1)).await.unwrap_or(Err(ReadError::Damaged)) {
+        let is_from_remote = file.is_from_remote();
+        let file = file.clone();
+        match spawn_blocking(move || file.read(from, 1)).await.unwrap_or(Err(ReadError::Damaged)) {
             Ok(_) => Ok(true),
             Err(ReadError::Damaged) => Ok(false),
             Err(ReadError::Local(error)) if is_from_remote => {
@@ -158,8 +159,14 @@ impl Wanted {
                 wanted?;
                 self.here_now()
             }
-            arriving = begun => if arriving.size == size { Ok(Source::Arriving(arriving)) } else { Err(Error::NoHolder) },
+            arriving = begun => if arriving.size == size { Ok(Source::Arriving(arriving, Box::new(self.clone()))) } else { Err(Error::NoHolder) },
         }
+    }
+
+    /// Waits until the running transfer has stored the payload.
+    pub(super) async fn await_transfer(&self) -> Result<Source, Error> {
+        self.blobs.driver.want(self.missing.clone()).await.await?;
+        self.here_now()
     }
 
     /// Opens the payload that was just fetched. It can only be missing if a newer version has replaced its version.
@@ -177,14 +184,13 @@ impl Wanted {
         }
         Ok(match reader {
             PayloadReader::Inline(bytes) => Source::Memory(bytes),
-            PayloadReader::File { file, .. } => Source::File(file),
-            PayloadReader::Unread(reading) => Source::Unread(reading, Box::new(self.clone())),
+            PayloadReader::File(file) => Source::File(file, Box::new(self.clone())),
         })
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use gossip_cdn_protocol::io::RecordChange;
     use gossip_cdn_protocol::model::item::StateHash;
     use gossip_cdn_protocol::{Content, ContentHash, NodeId, Persist, Record, Sha256Digest, Stamp, VectorClock, Version};
@@ -235,6 +241,26 @@ mod tests {
     /// Opens a payload for a record that says it has `size` bytes.
     async fn opened(blobs: &Blobs, hash: ContentHash, size: u64) -> Result<Opened, Error> {
         blobs.open(BlobId(Uuid::nil()), &payload(hash, size), blobs.store.payload(hash)?, 0).await
+    }
+
+    /// The source of a payload that is here.
+    pub(in crate::blobs) async fn source_of(dir: &std::path::Path, bytes: &[u8]) -> Source {
+        let (blobs, writer, _inbox) = blobs(dir);
+        let _pin = stored(&blobs, writer, bytes).await;
+        opened(&blobs, ContentHash::of(bytes), bytes.len() as u64).await.unwrap().source
+    }
+
+    #[tokio::test]
+    async fn a_payload_that_arrives_shorter_than_said_is_an_error_not_an_endless_body() {
+        let dir = tempfile::tempdir().unwrap();
+        let (blobs, _writer, _inbox) = blobs(dir.path());
+        let hash = ContentHash::of(b"");
+        let _incoming = blobs.store.incoming(hash, 0).unwrap();
+        let arriving = blobs.store.next_arriving(hash).await;
+        let missing = Missing { hash, size: 10, key: blobs.store.key(BlobId(Uuid::nil())) };
+        let body = stream::read(Source::Arriving(arriving, Box::new(Wanted { blobs, missing })), 0..10);
+        let chunks: std::io::Result<Vec<Bytes>> = futures_util::TryStreamExt::try_collect(body).await;
+        assert_eq!(chunks.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     }
 
     #[tokio::test]
@@ -302,7 +328,7 @@ mod tests {
             second
         };
         let (found, _second) = futures_util::future::join(opened(&blobs, hash, size), transfers).await;
-        assert!(found.is_ok_and(|found| matches!(found.source, Source::Arriving(_))));
+        assert!(found.is_ok_and(|found| matches!(found.source, Source::Arriving(..))));
         assert_eq!(begin.elapsed().as_secs(), 0, "it does not wait for the one that is over");
     }
 

@@ -4,26 +4,22 @@
 //!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. Chunks from
 //!    this node's disk share [`BUDGET`] until they are sent. A reader that finds it used up gets a small chunk, so many
 //!    slow readers take little memory. Chunks from other nodes are read ahead, within a budget of their own.
-//! 2. Data in the page cache is read on the HTTP worker thread. Data that has to come from a disk is read on the
-//!    blocking thread pool.
-//! 3. If a payload has not been read since startup, the blocking pool verifies its bytes before they are sent. If the
-//!    bytes are corrupt, the payload is fetched from another node, and the response continues at the same offset.
+//! 2. Data in the page cache is read on the HTTP worker thread, if the store knows its checksums. Data that has to come
+//!    from a disk, or has to be hashed, is read on the blocking thread pool.
+//! 3. The store verifies all bytes before they are sent. If they are corrupt, the payload is fetched from another node,
+//!    and the response continues at the same offset.
 //! 4. A body has exactly the announced length, or it ends with an error that closes the connection.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use gossip_cdn_runtime::peers::RemoteReader;
-use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_if_cached};
+use gossip_cdn_store::{Arriving, FileReader, ReadError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 
-use super::buffers::Buffer;
 use super::open::Wanted;
 
 /// The first chunk of a body.
@@ -55,12 +51,10 @@ impl AsRef<[u8]> for Counted {
 pub(super) enum Source {
     /// All of them are here, in memory.
     Memory(Bytes),
-    /// All of them are here, in a file.
-    File(Arc<File>),
-    /// All of them are here, and are verified as they are read.
-    Unread(FirstReading, Box<Wanted>),
-    /// They are arriving from another node, and can be read once they are verified.
-    Arriving(Arriving),
+    /// All of them are here, in a file or in the remote tier.
+    File(FileReader, Box<Wanted>),
+    /// They are arriving from another node.
+    Arriving(Arriving, Box<Wanted>),
     /// They are at other nodes, and are not stored here.
     Elsewhere(Box<RemoteReader>),
 }
@@ -69,8 +63,8 @@ impl Source {
     /// Whether each chunk is read from this node's disk. Small chunks from elsewhere would each cost a round trip.
     fn is_on_disk(&self) -> bool {
         match self {
-            Self::File(_) | Self::Arriving(_) => true,
-            Self::Unread(reading, _) => !reading.is_from_remote(),
+            Self::Arriving(..) => true,
+            Self::File(file, _) => !file.is_from_remote(),
             Self::Memory(_) | Self::Elsewhere(_) => false,
         }
     }
@@ -121,32 +115,34 @@ impl Reader {
                     let start = usize::try_from(self.offset).map_err(io::Error::other)?;
                     break bytes.slice(start..start + length);
                 }
-                Source::File(file) => (Arc::clone(file), self.end),
-                Source::Unread(reading, wanted) => {
-                    let (reading, wanted) = (reading.clone(), wanted.clone());
-                    match checked(reading, self.offset, self.length(self.end)?).await {
-                        Ok(bytes) => break bytes,
-                        Err(ReadError::Damaged) => {
-                            let nowhere =
-                                |_| io::Error::other("the local copy of the blob is damaged, and no intact copy could be fetched");
-                            self.source = wanted.fetch(self.offset).await.map_err(nowhere)?;
-                        }
-                        Err(ReadError::Local(error)) => return Err(error),
-                    }
-                    continue;
-                }
                 Source::Elsewhere(remote) => break remote.next(self.offset..self.end).await?,
-                Source::Arriving(arriving) => {
+                Source::File(file, _) => (file.clone(), self.end.min(file.size())),
+                Source::Arriving(arriving, _) => {
                     let verified = arriving.wait_beyond(self.offset).await;
                     let stalled = || io::Error::new(io::ErrorKind::TimedOut, "the transfer of the blob from another node was interrupted");
                     (arriving.file(), verified.map_err(|_| stalled())?.min(self.end))
                 }
             };
-            break read_file(file, self.offset, self.length(readable)?).await?;
+            match read_file(file, self.offset, self.length(readable)?).await {
+                Ok(bytes) => break bytes,
+                Err(ReadError::Damaged) => self.source = Box::pin(self.replacement()).await?,
+                Err(ReadError::Local(error)) => return Err(error),
+            }
         };
         self.offset += bytes.len() as u64;
         self.chunk = (self.chunk * 2).min(MAX_CHUNK);
         Ok(bytes)
+    }
+
+    /// The source to continue with, after the present one has turned out to be damaged.
+    async fn replacement(&self) -> io::Result<Source> {
+        let replacement = match &self.source {
+            Source::File(_, wanted) => wanted.fetch(self.offset).await.ok(),
+            // Only a stored copy can be repaired. The next read finds the damage again.
+            Source::Arriving(_, wanted) => wanted.await_transfer().await.ok(),
+            Source::Memory(_) | Source::Elsewhere(_) => None,
+        };
+        replacement.ok_or_else(|| io::Error::other("the local copy of the blob is damaged, and no intact copy could be fetched"))
     }
 
     /// How many bytes to read next, if the source ends at `readable`.
@@ -159,42 +155,31 @@ impl Reader {
     }
 }
 
-async fn checked(reading: FirstReading, offset: u64, length: usize) -> Result<Bytes, ReadError> {
-    spawn_blocking(move || reading.read(offset, length)).await.map_err(io::Error::other)?
-}
-
-/// Reads up to `length` bytes, at least one. A file that ends early is an error, because its length was announced.
-async fn read_file(file: Arc<File>, offset: u64, length: usize) -> io::Result<Bytes> {
-    let mut buffer = Buffer::new(length.min(AT_ONCE));
-    if let Some(found) = read_if_cached(&file, offset, buffer.room()) {
-        return Ok(buffer.filled(found));
+/// Reads up to `length` bytes, at least one.
+async fn read_file(file: FileReader, offset: u64, length: usize) -> Result<Bytes, ReadError> {
+    match file.read_if_cached(offset, length.min(AT_ONCE)) {
+        Some(bytes) => Ok(bytes),
+        None => spawn_blocking(move || file.read(offset, length)).await.map_err(io::Error::other)?,
     }
-    drop(buffer);
-    let mut buffer = Buffer::new(length);
-    let read = move || file.read_exact_at(buffer.room(), offset).map(|()| buffer);
-    spawn_blocking(read).await.map_err(io::Error::other)?.map(|buffer| buffer.filled(length))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use futures_util::TryStreamExt as _;
-    use gossip_cdn_store::{Options, Store};
 
     use super::*;
+    use crate::blobs::open::tests::source_of;
 
-    fn file(size: usize) -> (Arc<File>, Vec<u8>) {
+    /// A payload file with its bytes. The file stays open when its folder is removed.
+    async fn file(size: usize) -> (Source, Vec<u8>) {
         let bytes: Vec<u8> = (0..size).map(|n| u8::try_from(n % 251).unwrap()).collect();
-        let mut file = tempfile::tempfile().unwrap();
-        file.write_all(&bytes).unwrap();
-        (Arc::new(file), bytes)
+        (source_of(tempfile::tempdir().unwrap().path(), &bytes).await, bytes)
     }
 
     #[tokio::test]
     async fn a_body_has_exactly_the_bytes_asked_for_in_growing_chunks() {
-        let (file, bytes) = file(5 << 20);
-        let chunks: Vec<Bytes> = read(Source::File(file), 3..(5 << 20) - 7).try_collect().await.unwrap();
+        let (file, bytes) = file(5 << 20).await;
+        let chunks: Vec<Bytes> = read(file, 3..(5 << 20) - 7).try_collect().await.unwrap();
         assert_eq!(chunks.concat(), bytes[3..(5 << 20) - 7]);
         assert_eq!(chunks[0].len(), 64 << 10);
         assert!(chunks.iter().any(|chunk| chunk.len() >= AT_ONCE));
@@ -204,21 +189,19 @@ mod tests {
     #[tokio::test]
     async fn chunks_are_small_while_unsent_ones_use_up_the_budget() {
         static TIGHT: Semaphore = Semaphore::const_new(64 << 10);
-        let (file, bytes) = file(1 << 20);
-        let mut reader = Reader { source: Source::File(file), offset: 0, end: 1 << 20, chunk: FIRST_CHUNK };
+        let (file, bytes) = file(1 << 20).await;
+        let mut reader = Reader { source: file, offset: 0, end: 1 << 20, chunk: FIRST_CHUNK };
         let (unsent, small) = (reader.next_within(&TIGHT).await.unwrap(), reader.next_within(&TIGHT).await.unwrap());
         assert!(unsent == bytes[..64 << 10] && small == bytes[64 << 10..96 << 10]);
         drop(unsent);
         assert_eq!(reader.next_within(&TIGHT).await.unwrap().len(), 64 << 10);
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn what_is_in_memory_comes_in_chunks_that_stay_in_the_caches() {
-        let (file, bytes) = file(1 << 20);
-        let mut buffer = vec![0; 1 << 20];
-        // The file was just written, so it is in memory. Some file systems cannot tell; then there is nothing to check.
-        if read_if_cached(&file, 0, &mut buffer).is_some() {
+        let (Source::File(file, _), bytes) = file(1 << 20).await else { panic!("it is no file") };
+        // The opening has read the file, so it is in memory. Some file systems cannot tell; then there is nothing to check.
+        if file.read_if_cached(0, 1 << 20).is_some() {
             let chunk = read_file(file, 0, 1 << 20).await.unwrap();
             assert!(chunk.len() <= AT_ONCE && chunk[..] == bytes[..chunk.len()]);
         }
@@ -226,18 +209,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_file_that_ends_early_is_an_error_not_a_short_body() {
-        let (file, _) = file(10);
-        let body: io::Result<Vec<Bytes>> = read(Source::File(file), 0..11).try_collect().await;
-        assert_eq!(body.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
-    }
-
-    #[tokio::test]
-    async fn a_payload_that_arrives_shorter_than_said_is_an_error_not_an_endless_body() {
-        let dir = tempfile::tempdir().unwrap();
-        let (store, _writer) = Store::open(dir.path(), Options::small("test", [7; 32])).unwrap();
-        let hash = gossip_cdn_protocol::ContentHash::of(b"");
-        let _incoming = store.incoming(hash, 0).unwrap();
-        let body: io::Result<Vec<Bytes>> = read(Source::Arriving(store.next_arriving(hash).await), 0..10).try_collect().await;
+        let (file, _) = file(100_000).await;
+        let body: io::Result<Vec<Bytes>> = read(file, 0..100_001).try_collect().await;
         assert_eq!(body.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 }

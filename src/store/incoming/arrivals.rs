@@ -268,28 +268,27 @@ impl Arrivals {
             surplus.remove();
         }
     }
-
-    /// A reader of the payload, if it is arriving.
-    pub(crate) fn reader(&self, hash: ContentHash) -> Option<Arriving> {
-        let known = self.known.lock();
-        let arrival = known.arriving.get(&hash).filter(|arrival| arrival.state().transfers > 0)?;
-        Some(Arriving::new(Arc::clone(arrival)))
-    }
 }
 
 impl Store {
+    /// A reader of a large payload, if a transfer of it is under way.
+    pub(crate) fn arriving(&self, hash: ContentHash) -> Option<Arriving> {
+        let known = self.shared.arrivals.known.lock();
+        let arrival = known.arriving.get(&hash).filter(|arrival| arrival.state().transfers > 0)?;
+        Some(Arriving::new(Arc::clone(arrival), Arc::clone(&self.shared.checksums)))
+    }
+
     /// Whether a transfer of the payload is under way.
     pub fn is_arriving(&self, hash: ContentHash) -> bool {
-        self.shared.arrivals.reader(hash).is_some()
+        self.arriving(hash).is_some()
     }
 
     /// Waits until a transfer of the payload is under way, and returns a reader. Waits for ever if none begins.
     pub async fn next_arriving(&self, hash: ContentHash) -> Arriving {
-        let arrivals = &self.shared.arrivals;
-        let mut begun = arrivals.begun.subscribe();
+        let mut begun = self.shared.arrivals.begun.subscribe();
         loop {
             begun.mark_unchanged();
-            if let Some(reader) = arrivals.reader(hash) {
+            if let Some(reader) = self.arriving(hash) {
                 return reader;
             }
             if begun.changed().await.is_err() {

@@ -1,6 +1,5 @@
 //! Lets a client read a large payload while it is still being transferred from a peer.
 
-use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,6 +9,8 @@ use gossip_cdn_protocol::placement::parts::ReaderId;
 use tokio::time::Instant;
 
 use super::arrivals::Arrival;
+use crate::FileReader;
+use crate::payloads::checksums::Checksums;
 
 /// How long a reader waits for the next bytes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,11 +25,12 @@ pub struct Arriving {
     /// Length of the whole payload in bytes.
     pub size: u64,
     arrival: Arc<Arrival>,
+    checksums: Arc<Checksums>,
 }
 
 impl Clone for Arriving {
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.arrival))
+        Self::new(Arc::clone(&self.arrival), Arc::clone(&self.checksums))
     }
 }
 
@@ -53,9 +55,9 @@ impl Drop for WaitingReader<'_> {
 }
 
 impl Arriving {
-    pub(crate) fn new(arrival: Arc<Arrival>) -> Self {
+    pub(crate) fn new(arrival: Arc<Arrival>, checksums: Arc<Checksums>) -> Self {
         arrival.readers.fetch_add(1, Ordering::AcqRel);
-        Self { size: arrival.size, arrival }
+        Self { size: arrival.size, arrival, checksums }
     }
 
     /// Waits until the byte at `offset` is verified, or lies beyond the end. Returns the end of the verified bytes from
@@ -94,8 +96,9 @@ impl Arriving {
         self.arrival.state().holders.first().copied()
     }
 
-    /// The file. Verified bytes may be read with `read_at`, also after the file got its final name.
-    pub fn file(&self) -> Arc<File> {
-        Arc::clone(&self.arrival.data.file)
+    /// A reader of the bytes that have arrived. It keeps working after the file has got its final name.
+    pub fn file(&self) -> FileReader {
+        let Arrival { hash, size, data, outboard, .. } = &*self.arrival;
+        FileReader::of_transfer(Arc::clone(&self.checksums), *hash, *size, Arc::clone(&data.file), Arc::clone(&outboard.file))
     }
 }

@@ -272,7 +272,7 @@ mod tests {
 
     use super::*;
     use crate::PayloadReader;
-    use crate::fixture::{Fixture, blob, content, noise, read, write};
+    use crate::fixture::{Fixture, blob, content, noise, write};
 
     #[tokio::test]
     async fn nothing_is_collected_while_it_is_pinned_and_a_running_reader_goes_on() {
@@ -283,12 +283,12 @@ mod tests {
         fixture.persist(&[(blob(1), &first)]).await;
         fixture.persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))]).await;
         fixture.drain().await;
-        let Some(PayloadReader::File { file, size }) = fixture.store.payload(stored.hash).unwrap() else { panic!("it is pinned") };
+        let Some(PayloadReader::File(file)) = fixture.store.payload(stored.hash).unwrap() else { panic!("it is pinned") };
         let hash = stored.hash;
         drop(stored);
         fixture.drain().await;
         assert!(fixture.bytes(hash).is_none() && fixture.files("payloads").is_empty());
-        assert!(read(&file, size) == bytes, "who has it open reads on");
+        assert!(file.read(0, bytes.len()).unwrap() == bytes, "who has it open reads on");
     }
 
     #[tokio::test]

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};
 use crate::scrub::inspection::Inspection;
-use crate::{Booking, FirstReading, PayloadReader, Pin, Store, reading, tables};
+use crate::{Booking, FileReader, PayloadReader, Pin, Store, reading, tables};
 
 /// The pause when there is nothing to do.
 const IDLE: Duration = Duration::from_millis(250);
@@ -107,7 +107,7 @@ impl Offloader {
             let (remote, key) = (offloader.remote()?, name.to_string());
             // If the payload is gone or damaged, the writer takes it off the queue.
             let Inspection::Begun(steps) = offloader.store.inspect(name.hash).map_err(io::Error::other)? else { return Ok(false) };
-            let (file, size) = (&steps.reading, steps.reading.size());
+            let (file, size) = (&steps.file, steps.file.size());
             remote.write(&key, size, &|range| checked(file, range))?;
             let is_there = remote.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
             if is_there { Ok(true) } else { Err(io::Error::other("the object store returned different data than was uploaded")) }
@@ -136,7 +136,7 @@ impl Offloader {
     /// Gives an offloaded payload a spare file, if it is worth its place in the cache.
     pub(super) async fn recall(&self, name: ObjectName, size: u64) -> io::Result<()> {
         let _pin = Pin::new(&self.store.shared, name.hash);
-        let Some(PayloadReader::Unread(object)) = self.store.payload(name.hash).map_err(io::Error::other)? else { return Ok(()) };
+        let Some(PayloadReader::File(object)) = self.store.payload(name.hash).map_err(io::Error::other)? else { return Ok(()) };
         if object.object().is_none() || !self.store.may_cache(size) {
             return Ok(());
         }
@@ -168,6 +168,6 @@ impl Offloader {
     }
 }
 
-fn checked(payload: &FirstReading, range: Range<u64>) -> io::Result<Bytes> {
+fn checked(payload: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
     payload.read(range.start, usize::try_from(range.end - range.start).map_err(io::Error::other)?).map_err(io::Error::other)
 }

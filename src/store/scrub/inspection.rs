@@ -5,16 +5,14 @@
 //! 2. The saved progress survives a restart of the node.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt as _;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use serde::{Deserialize, Serialize};
 
 use crate::payloads::damage::Evidence;
-use crate::payloads::medium::Medium;
-use crate::payloads::verified::Groups;
-use crate::payloads::{self, FirstReading, PayloadReader, ReadError};
+use crate::payloads::file_reader::{FileReader, ReadError};
+use crate::payloads::{self, PayloadReader};
 use crate::tables::rows;
 use crate::{Store, reading, tables};
 
@@ -64,16 +62,16 @@ pub enum Inspection {
 
 /// Checks a large payload in steps.
 pub struct Steps {
-    pub(crate) reading: FirstReading,
+    pub(crate) file: FileReader,
     offset: u64,
 }
 
 impl Steps {
     /// Checks the next bytes and returns how many they were; 0 at the end. Blocks.
     pub fn step(&mut self) -> Result<u64, ReadError> {
-        let length = STEP.min(self.reading.size() - self.offset);
+        let length = STEP.min(self.file.size() - self.offset);
         if length > 0 {
-            self.reading.read(self.offset, usize::try_from(length).map_err(std::io::Error::other)?)?;
+            self.file.verify(self.offset, usize::try_from(length).map_err(std::io::Error::other)?)?;
             self.offset += length;
         }
         Ok(length)
@@ -94,26 +92,17 @@ impl Store {
     /// Begins to check a payload. Blocks.
     pub fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreError> {
         let shared = &self.shared;
-        let mut reading = match payloads::open(shared, None, hash)? {
+        let file = match payloads::open(shared, None, hash)? {
             None if shared.damages.is_noted(hash) => return Ok(Inspection::Damaged),
             None => return Ok(Inspection::Gone),
-            Some(PayloadReader::Inline(bytes)) if ContentHash::of(&bytes) == hash => return Ok(Inspection::Right(bytes.len() as u64)),
-            Some(PayloadReader::Inline(_)) => {
-                shared.note_damage(hash, Evidence::Inline);
-                return Ok(Inspection::Damaged);
-            }
-            Some(PayloadReader::Unread(reading)) => reading,
-            Some(PayloadReader::File { file, size }) => match FirstReading::of(shared, hash, size, Medium::File(file)) {
-                Ok(Some(reading)) => reading,
-                Ok(None) => return Ok(Inspection::Damaged),
-                Err(error) => return Err(StoreError(format!("cannot open the file of payload {hash}: {error}"))),
-            },
+            Some(PayloadReader::Inline(bytes)) => return Ok(Inspection::Right(bytes.len() as u64)),
+            Some(PayloadReader::File(file)) => file,
         };
         // A spare file may go at any time, so it counts only if its object is there too.
-        if !reading.is_from_remote()
-            && let Some(object) = shared.object(hash, reading.size())?
+        if !file.is_from_remote()
+            && let Some(object) = shared.object(hash, file.size())?
         {
-            match object.read_at(reading.size() - 1, &mut [0]) {
+            match object.read_at(file.size() - 1, &mut [0]) {
                 Ok(_) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                     shared.note_damage(hash, Evidence::Object(object.name));
@@ -122,8 +111,7 @@ impl Store {
                 Err(error) => return Err(StoreError(format!("cannot read payload {hash} from the object store: {error}"))),
             }
         }
-        reading.groups = Arc::new(Groups::new(reading.size()));
-        Ok(Inspection::Begun(Steps { reading, offset: 0 }))
+        Ok(Inspection::Begun(Steps { file, offset: 0 }))
     }
 
     /// Reads every byte of a payload, and returns whether it is here and right. Blocks.

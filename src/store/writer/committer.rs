@@ -133,7 +133,7 @@ impl Committer {
                     self.shared.identity.lock().clone_from(identity);
                 }
                 outcome.resolved.iter().for_each(|hash| self.shared.arrivals.forget(*hash));
-                self.on_verified(&batch, &outcome);
+                self.count_damage(&outcome);
                 self.shared.damages.clear(noted);
                 answer_all(batch, &Ok(()));
                 Some(outcome)
@@ -244,13 +244,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Marks new payloads as verified: they were checked on their way in. Forgets damaged ones, so that they are
-    /// checked when they come again.
-    fn on_verified(&self, batch: &[Request], outcome: &Outcome) {
-        let Shared { verified, damages, .. } = &*self.shared;
-        outcome.damaged.iter().for_each(|damaged| verified.forget(damaged.hash));
-        batch.iter().flat_map(Request::payloads).for_each(|row| verified.add(row.hash));
-        damages.count(|counts| {
+    fn count_damage(&self, outcome: &Outcome) {
+        self.shared.damages.count(|counts| {
             counts.payloads += outcome.damaged.len() as u64;
             counts.replaced += outcome.replaced;
         });
