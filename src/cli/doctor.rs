@@ -135,6 +135,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     let mut findings =
         vec![version(&status), storage::disk(status.disk.as_ref()), storage::damage(&status.damage), storage::copies(placement)];
     findings.extend(storage::damaged_records(&status));
+    findings.extend(storage::corrected_bits(&status.damage));
     findings.extend(storage::rebuilt_indexes(&status.damage));
     findings.extend(placement.and_then(|placement| placement.object_store.as_ref()).map(storage::object_store));
     match inspect_network(client, &status, placement).await {

@@ -284,6 +284,9 @@ pub struct Damage {
     pub records: u64,
     /// How often the indexes did not match the blob records, and were rebuilt, since the node started.
     pub indexes: u64,
+    /// The number of flipped bits that were corrected in the database since the node started.
+    #[serde(default)]
+    pub corrected_bits: u64,
 }
 
 /// The number of protocol violations of one kind by one peer.

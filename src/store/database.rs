@@ -6,9 +6,13 @@
 //! 1. At most one database handle is open on the file. Opening a new handle ends all access through the previous
 //!    handle.
 //! 2. Every I/O error on the file is reported to [`Health`], which marks the store as degraded (read-only).
+//! 3. Every block that is read from the file is verified ([`checked`]). After a mismatch, [`triage`] decides whether the
+//!    database can be opened again.
 
+pub(super) mod checked;
 pub(super) mod health;
 pub(super) mod overlay;
+mod triage;
 pub(super) mod trim;
 
 use std::fs::{File, OpenOptions};
@@ -17,6 +21,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use checked::{Checked, sums_path};
 use health::{Degraded, Health};
 use overlay::Overlay;
 use parking_lot::RwLock;
@@ -37,8 +42,8 @@ pub(super) struct Database {
 
 impl Database {
     /// No database is open yet.
-    pub(super) fn new(cache_bytes: usize, faults: Faults) -> Self {
-        Self { database: RwLock::default(), cache_bytes, health: Arc::default(), marks: Marks::default(), faults }
+    pub(super) fn new(cache_bytes: usize, health: Arc<Health>, faults: Faults) -> Self {
+        Self { database: RwLock::default(), cache_bytes, health, marks: Marks::default(), faults }
     }
 
     /// Begins to read the last commit.
@@ -55,11 +60,23 @@ impl Database {
 
     /// Opens a database, and creates it if it does not exist. It is not used before it is [`Self::put`].
     pub(super) fn open(&self, path: &Path) -> Result<redb::Database, Error> {
-        // Only the owner may read the file: it holds a private key.
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        let (health, marks, faults) = (Arc::clone(&self.health), self.marks.clone(), self.faults.clone());
-        let file = DatabaseFile { file: RwLock::new(Some(file)), health, marks, faults };
-        Ok(self.build(file)?)
+        Ok(self.build(self.open_files(path)?)?)
+    }
+
+    /// Opens the file of a database and that of its checksums, and creates them if they do not exist.
+    fn open_files(&self, path: &Path) -> io::Result<Checked<DatabaseFile>> {
+        let open = |path: &Path, marks, faults| {
+            // Only the owner may read the database: it holds a private key.
+            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
+            let file = RwLock::new(Some(file));
+            io::Result::Ok(DatabaseFile { file, health: Arc::clone(&self.health), marks, faults })
+        };
+        // No trim punches holes into the checksums. Their faults take the same path as those of the pages.
+        self.checked(open(path, self.marks.clone(), self.faults.clone())?, open(&sums_path(path), Marks::default(), Faults::default())?)
+    }
+
+    fn checked<B: StorageBackend>(&self, data: B, sums: B) -> io::Result<Checked<B>> {
+        Checked::new(data, sums, Arc::<Health>::clone(&self.health))
     }
 
     fn build(&self, file: impl StorageBackend) -> Result<redb::Database, DatabaseError> {
@@ -83,11 +100,16 @@ impl Database {
         // Readers wait for this lock.
         let mut place = self.database.write();
         *place = None;
-        let overlaid = File::open(path).map_err(Error::Io).and_then(|file| {
-            drop_page_cache(&file);
-            Ok::<_, Error>(self.build(Overlay::of(file)?)?)
-        });
-        match overlaid {
+        let overlay = |path: &Path| File::open(path).inspect(drop_page_cache).and_then(Overlay::of);
+        let open = || {
+            let file = self.checked(overlay(&path)?, overlay(&sums_path(&path))?)?;
+            // The failed write may have torn the header. redb finds the intact one of its two commits.
+            if file.read(0, &mut []).is_err() {
+                file.accept(0)?;
+            }
+            Ok(self.build(file)?)
+        };
+        match crate::unless_damaged(open) {
             Ok(database) => *place = Some(database),
             Err(error) => tracing::warn!(%error, "cannot reopen the failed database for reading; reads fail until the store recovers"),
         }
@@ -105,7 +127,7 @@ pub(super) fn drop_page_cache(file: &File) {
     let _ = file;
 }
 
-/// The file of a database. The lock of the folder protects it.
+/// The file of a database, or of its checksums. The lock of the folder protects it.
 #[derive(Debug)]
 struct DatabaseFile {
     /// `None` once it is closed. Closing waits for the operations under way.

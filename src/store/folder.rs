@@ -5,6 +5,7 @@
 //! DIR/store.json     the format file; it is checked before anything else is touched
 //! DIR/lock           locked while the store is open
 //! DIR/store.redb     the database: records, small payloads, members, messages, the node's private key
+//! DIR/store.sums     a checksum for each block of the database
 //! DIR/journal        the write-ahead log: commits that are not yet durable in store.redb
 //! DIR/payloads/ab/   large payloads by the first byte of their hash: <hash>, and <hash>.obao (Merkle tree) above 1 MiB
 //! DIR/partial/       partly transferred payloads: <hash>.<size>.<n>, each with its Merkle tree
@@ -37,6 +38,8 @@ use faults::{Faults, Operation};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
+
+use crate::database::checked::sums_path;
 
 /// The format that this release writes. Proposal 0045 says how to change it.
 pub(super) const FORMAT: u32 = 12;
@@ -192,6 +195,7 @@ impl Folder {
 
     /// Gives the database its name, durably.
     pub(super) fn publish_database(&self) -> io::Result<()> {
+        fs::rename(sums_path(&self.temporary_database()), sums_path(&self.database()))?;
         fs::rename(self.temporary_database(), self.database())?;
         sync_dir(&self.dir)
     }

@@ -76,7 +76,6 @@ use database::Database;
 pub use database::health::Degraded;
 pub use database::trim::Trimmer;
 use folder::Folder;
-pub use folder::OpenError;
 use folder::faults::Faults;
 pub use folder::{OpenError, checked_json};
 use gossip_cdn_protocol::log::outcome::PinChange;
@@ -514,7 +513,7 @@ impl Store {
 
     /// Counts of the damage found and repaired since the start.
     pub fn damage(&self) -> DamageCounts {
-        self.shared.damages.count(|counts| *counts)
+        DamageCounts { corrected_bits: self.shared.database.health.corrected_bits(), ..self.shared.damages.count(|counts| *counts) }
     }
 
     /// How many commits were made since the start. Each is synced to the disk.

@@ -8,7 +8,7 @@
 //!    files are gone become missing ([`super::payloads::presence`]).
 //! 4. Corrupt records are removed ([`super::tables::rows`]), and the same commit marks the records as incomplete in the
 //!    log. Indexes that differ from the records are rebuilt. If the database is corrupt elsewhere or lacks a table,
-//!    the store may refuse to open. If it does open, it returns only data that was really written.
+//!    the store refuses to open ([`Database::triage`]). If it does open, it returns only data that was really written.
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
 //!    error are never written. The payloads of running uploads are not deleted.
 
@@ -30,6 +30,8 @@ use parking_lot::Mutex;
 use redb::{Durability, Error, ReadableDatabase, WriteTransaction};
 use tokio::sync::mpsc;
 
+use super::database::checked::sums_path;
+use super::database::health::Health;
 use super::database::{self, Database};
 use super::folder::faults::Faults;
 use super::folder::{Folder, at};
@@ -48,7 +50,22 @@ use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
 use super::{Identity, OpenError, Options, Shared, Usage, log, multipart, reserve, unless_damaged};
 
-pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
+/// The state of an open store, and what its writer needs.
+type Opened = (Arc<Shared>, mpsc::Receiver<Request>, Committer);
+
+/// Opens a folder. If a block of the database fails its checksum meanwhile, begins again with a triage.
+pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<Opened, OpenError> {
+    let health = Arc::<Health>::default();
+    let opened = try_open(dir, options.clone(), faults.clone(), Arc::clone(&health));
+    // The first attempt may have replaced the node's key already.
+    if opened.is_ok() || !health.has_mismatch() || options.new_key {
+        return opened;
+    }
+    health.recover_silently();
+    try_open(dir, options, faults, health)
+}
+
+fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -> Result<Opened, OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
     let refused = |error: Error| {
         // Then nothing is wrong with the database, and room may come back.
@@ -57,10 +74,11 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         }
         OpenError::Database { dir: dir.to_owned(), reason: error.to_string() }
     };
-    let database = Database::new(options.cache_bytes, faults);
+    let database = Database::new(options.cache_bytes, health, faults);
+    let hasher = ItemHasher::new(&options.cluster);
+    triage_if_due(&folder, &database, &hasher).map_err(refused)?;
     // redb panics on some kinds of damage.
     let db = unless_damaged(|| Ok(open_database(&folder, &database))).map_err(refused)??;
-    let hasher = ItemHasher::new(&options.cluster);
     let FolderContent { journal, bytes, recent, damage, summary } =
         unless_damaged(|| find(&folder, &db, &options, &hasher)).map_err(refused)?;
     database.put(db);
@@ -123,7 +141,8 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
 pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     let Shared { folder, database, .. } = shared;
     database.close();
-    for path in [folder.database(), folder.journal()] {
+    triage_if_due(folder, database, &shared.hasher)?;
+    for path in [folder.database(), sums_path(&folder.database()), folder.journal()] {
         database::drop_page_cache(&File::open(path)?);
     }
     let db = unless_damaged(|| database.open(&folder.database()))?;
@@ -160,6 +179,13 @@ fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
     })?;
     shared.pins.spare_all();
     Ok(())
+}
+
+/// Examines a closed database if one of its blocks has failed its checksum, or if it has no checksums.
+fn triage_if_due(folder: &Folder, database: &Database, hasher: &ItemHasher) -> Result<(), Error> {
+    let path = folder.database();
+    let is_due = path.exists() && (database.health.has_mismatch() || !sums_path(&path).exists());
+    if is_due { database.triage(&path, hasher) } else { Ok(()) }
 }
 
 /// Opens the database, or creates one that does not have its name yet.
@@ -249,6 +275,10 @@ impl FolderContent {
             }
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
+        // A row with a damaged key may be out of order, and then a search does not find it.
+        if !damaged.is_empty() && !rows::check(|| Memtables::default().view(|| Ok(db.begin_read()?)), hasher)?.damaged.is_empty() {
+            return Err(Error::Corrupted("a damaged record cannot be removed".to_owned()));
+        }
         match damaged.len() {
             0 => tracing::error!("the indexes did not match the records and were rebuilt; check the disk that holds the data folder"),
             found => tracing::error!(found, "removed corrupt records (blob metadata); they will be fetched again from other nodes"),

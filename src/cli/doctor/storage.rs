@@ -35,6 +35,11 @@ pub(super) fn rebuilt_indexes(damage: &Damage) -> Option<Finding> {
     (damage.indexes > 0).then(|| Finding::warning("indexes", detail, CHECK_DISK))
 }
 
+pub(super) fn corrected_bits(damage: &Damage) -> Option<Finding> {
+    let detail = format!("{} flipped bits were corrected in the database since the node started", damage.corrected_bits);
+    (damage.corrected_bits > 0).then(|| Finding::warning("database", detail, CHECK_DISK))
+}
+
 /// Reports the records that the node removed at its start, because they were damaged.
 pub(super) fn damaged_records(status: &StatusResponse) -> Option<Finding> {
     let count = Some(status.damage.records).filter(|count| *count > 0)?;

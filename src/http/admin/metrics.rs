@@ -209,7 +209,7 @@ fn log(registry: &mut Registry, log: &LogStatus) {
 
 /// The counters of the core and the store.
 fn counters(registry: &mut Registry, state: &State, status: &Status, store: &StoreSnapshot) {
-    let DamageCounts { payloads, replaced, records, .. } = store.damage;
+    let DamageCounts { payloads, replaced, records, corrected_bits, .. } = store.damage;
     let of_store = [
         ("commits", "Commits to disk, each with an fsync", store.commits),
         ("store_faults", "Store failures caused by disk errors", store.failures),
@@ -217,6 +217,7 @@ fn counters(registry: &mut Registry, state: &State, status: &Status, store: &Sto
         ("payloads_found_damaged", "Damaged payloads detected on this node", payloads),
         ("payloads_replaced", "Damaged payloads replaced with an intact copy from another node", replaced),
         ("records_found_damaged", "Records found damaged at startup", records),
+        ("database_corrections", "Flipped bits that were corrected in the database", corrected_bits),
     ];
     let relayed = ("relayed_bytes", "Bytes that this node has relayed between other members", state.relay.bytes());
     let of_core = counters::of_core(status.counters);

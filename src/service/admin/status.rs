@@ -185,7 +185,14 @@ fn standing(service: &Service, status: &Status) -> Standing {
 fn damage(store: &Store) -> Damage {
     let counts = store.damage();
     let missing = store.usage().damaged;
-    Damage { missing, found: counts.payloads, replaced: counts.replaced, records: counts.records, indexes: counts.indexes }
+    Damage {
+        missing,
+        found: counts.payloads,
+        replaced: counts.replaced,
+        records: counts.records,
+        indexes: counts.indexes,
+        corrected_bits: counts.corrected_bits,
+    }
 }
 
 /// The counters of the core with their names in JSON.

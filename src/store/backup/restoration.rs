@@ -177,7 +177,7 @@ fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<
 /// had it.
 fn load(folder: &Folder, key: [u8; 32], mut dump: impl BufRead, is_local: bool) -> Result<Vec<(ContentHash, u64, bool)>, Error> {
     folder.remove_database()?;
-    let db = Database::new(CACHE, Faults::default()).open(&folder.temporary_database())?;
+    let db = Database::new(CACHE, std::sync::Arc::default(), Faults::default()).open(&folder.temporary_database())?;
     opening::change(&db, Durability::Immediate, |transaction| {
         tables::make(transaction)?;
         while let Some(&table) = dump.fill_buf()?.first() {

@@ -3,10 +3,12 @@
 //! Only the first error is recorded and logged. Later errors are ignored until the store has recovered.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use redb::Error;
 use tokio::sync::watch;
+
+use super::checked::Observer;
 
 /// Why the store cannot write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +41,24 @@ pub(crate) struct Health {
     /// Errors since the start.
     errors: AtomicU64,
     reopenings: AtomicU64,
+    /// Flipped bits that were corrected in the database since the start.
+    corrected_bits: AtomicU64,
+    /// Whether a block of the database has failed its checksum since the last triage.
+    has_mismatch: AtomicBool,
+}
+
+impl Observer for Health {
+    fn on_corrected(&self) {
+        tracing::error!("corrected a flipped bit in the database; check the disk that holds the data folder");
+        self.corrected_bits.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn on_mismatch(&self, block: u64, _: &[u8]) -> io::Result<()> {
+        let error = io::Error::new(io::ErrorKind::InvalidData, format!("block {block} of the database does not match its checksum"));
+        self.has_mismatch.store(true, Ordering::Release);
+        self.degrade(Degraded::of_io(&error));
+        Err(error)
+    }
 }
 
 impl Health {
@@ -62,6 +82,11 @@ impl Health {
         }
     }
 
+    /// The same, for a store that is not in use yet.
+    pub(crate) fn recover_silently(&self) {
+        self.degraded.send_replace(None);
+    }
+
     /// Counts a reopening.
     pub(crate) fn note_reopening(&self) {
         self.reopenings.fetch_add(1, Ordering::Relaxed);
@@ -73,6 +98,19 @@ impl Health {
 
     pub(crate) fn degraded(&self) -> Option<Degraded> {
         self.degraded.borrow().clone()
+    }
+
+    pub(crate) fn corrected_bits(&self) -> u64 {
+        self.corrected_bits.load(Ordering::Relaxed)
+    }
+
+    /// Whether the database needs a triage before it is opened again.
+    pub(crate) fn has_mismatch(&self) -> bool {
+        self.has_mismatch.load(Ordering::Acquire)
+    }
+
+    pub(super) fn clear_mismatch(&self) {
+        self.has_mismatch.store(false, Ordering::Release);
     }
 
     /// How often the store failed, and how often it was reopened.

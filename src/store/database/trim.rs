@@ -31,7 +31,7 @@ use crate::writer::queue::Request;
 use crate::{INLINE_MAX, Shared, Store, reading, tables};
 
 /// Bytes of a block: the smallest page of the database.
-const BLOCK: u64 = 4096;
+const BLOCK: u64 = super::checked::BLOCK as u64;
 /// Most blocks that are swept at once. A checkpoint waits meanwhile.
 const SWEPT_AT_ONCE: u64 = 4096;
 /// No trim runs for fewer freed bytes than this.

@@ -62,6 +62,8 @@ pub struct DamageCounts {
     pub records: u64,
     /// How often the indexes did not match the records, and were rebuilt.
     pub indexes: u64,
+    /// Flipped bits that were corrected in the database.
+    pub corrected_bits: u64,
 }
 
 /// The damage that the writer has not checked yet.

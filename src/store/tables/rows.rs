@@ -187,7 +187,7 @@ mod tests {
 
     use super::*;
     use crate::fixture::{CLUSTER, Fixture, blob, content, copy_dir, node, noise, options, write};
-    use crate::{ListQuery, Order, PayloadReader, Store, Which};
+    use crate::{ListQuery, Order, Store, Which};
 
     #[test]
     fn every_partition_is_in_one_share_however_many_there_are() {
@@ -291,57 +291,40 @@ mod tests {
         assert_eq!(fixture.store.remembered().unwrap().lacks, Some(7));
     }
 
-    /// Checks that what a store returns for a blob and its bytes is right. It may also return nothing, or an error.
-    fn assert_nothing_wrong(store: &Store, expected: &[Record]) {
-        for (n, record) in (0..).zip(expected) {
-            let Ok(Some(mut found)) = store.blob(blob(n)) else { continue };
-            // SHA-256 is not in the state hash.
-            let mut versions = found.versions().to_vec();
-            for (found, version) in versions.iter_mut().zip(record.versions()) {
-                if let (Content::Payload(found), Content::Payload(version)) = (&mut found.content, &version.content) {
-                    found.sha256 = version.sha256;
-                }
-            }
-            found = Record::from(versions);
-            assert_eq!(found, *record, "{n}");
-        }
-        for n in 0..20 {
-            if let Ok(Some(PayloadReader::Inline(found))) = store.payload(ContentHash::of(&bytes(n))) {
-                assert!(found == bytes(n), "{n}");
-            }
-        }
-        drop(store.list(&ListQuery { limit: 99, ..ListQuery::default() }));
-        drop(store.missing(None, 99));
+    /// Every row of the tables that a start does not change.
+    fn all_rows(store: &Store) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
+        let mut rows = Vec::new();
+        let mut add = |table, key: &[u8], value: &[u8]| {
+            rows.push((table, key.to_vec(), value.to_vec()));
+            Ok(())
+        };
+        tables::visit(&store.shared.view().unwrap(), &[tables::META.number], &mut add).unwrap();
+        rows
     }
 
     #[tokio::test]
-    async fn a_byte_flipped_anywhere_in_the_database_makes_no_wrong_answer() {
-        let (mut fixture, records) = blobs().await;
+    async fn a_bit_flipped_anywhere_in_the_database_changes_no_row() {
+        let (mut fixture, _) = blobs().await;
         fixture.stop().unwrap();
-        let (dir, files) = (tempfile::tempdir().unwrap(), ["store.redb", "journal"]);
+        let expected = all_rows(&fixture.store);
+        let dir = tempfile::tempdir().unwrap();
         copy_dir(fixture.dir(), dir.path());
-        let [all, journal] = files.map(|file| std::fs::read(dir.path().join(file)).unwrap());
-        let used: Vec<usize> = (0..all.len()).filter(|at| all[*at] != 0).collect();
+        let files = ["store.redb", "store.sums", "journal"].map(|name| dir.path().join(name));
+        let intact = files.each_ref().map(|file| std::fs::read(file).unwrap());
+        // This leaves out the free pages, which are empty or hold the filler of `fill_tables`.
+        let used: Vec<usize> = (0..intact[0].len()).filter(|at| !matches!(intact[0][*at], 0 | b'a')).collect();
         let mut rng = ChaCha8Rng::seed_from_u64(18);
-        let (mut opened, mut refused) = (0, 0);
+        let mut corrected = 0;
         for _ in 0..48 {
-            let at = used[rng.random_range(0..used.len())];
-            let mut spoilt = all.clone();
-            spoilt[at] ^= 1 << rng.random_range(0..8);
-            for (file, bytes) in files.into_iter().zip([&spoilt, &journal]) {
-                std::fs::write(dir.path().join(file), bytes).unwrap();
+            let mut spoilt = intact.clone();
+            spoilt[0][used[rng.random_range(0..used.len())]] ^= 1 << rng.random_range(0..8);
+            for (file, bytes) in files.iter().zip(spoilt) {
+                std::fs::write(file, bytes).unwrap();
             }
-            match Store::open(dir.path(), options()) {
-                Ok((store, _writer)) => {
-                    assert_nothing_wrong(&store, &records);
-                    opened += 1;
-                }
-                Err(error) => {
-                    assert!(error.to_string().contains("--data"), "{error}");
-                    refused += 1;
-                }
-            }
+            let (store, _writer) = Store::open(dir.path(), options()).unwrap();
+            assert!(all_rows(&store) == expected);
+            corrected += store.damage().corrected_bits;
         }
-        assert!(opened > 24, "{opened} opened, {refused} refused");
+        assert!(corrected > 12, "only {corrected} bits were in use");
     }
 }

@@ -8,7 +8,7 @@ use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise};
 /// Size of a payload that is kept in a file, not in the database. It has many groups of 16 KiB.
 const LARGE: usize = 3 << 20;
 
-/// Flips a byte of a file.
+/// Flips a bit of a file.
 fn flip(path: &Path, offset: u64) {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
@@ -23,13 +23,17 @@ fn payload_file(node: &Node) -> PathBuf {
     files.find(|path| path.extension().is_none()).unwrap()
 }
 
-/// Flips a byte in the middle of every place where the database holds these bytes.
-fn flip_in_database(node: &Node, bytes: &[u8]) {
+/// Flips so many bits in the middle of every place where the database holds these bytes.
+fn flip_in_database(node: &Node, bytes: &[u8], bits: usize) {
     let path = node.data.join("store.redb");
     let all = std::fs::read(&path).unwrap();
     let places: Vec<usize> = (0..all.len() - bytes.len()).filter(|at| all[*at..].starts_with(bytes)).collect();
     assert!(!places.is_empty(), "the bytes stand in the database as they are");
-    places.iter().for_each(|at| flip(&path, (at + bytes.len() / 2) as u64));
+    for at in places {
+        for bit in 0..bits {
+            flip(&path, (at + bytes.len() / 2 + bit) as u64);
+        }
+    }
 }
 
 fn damage(node: &Node, name: &str) -> u64 {
@@ -47,7 +51,7 @@ fn all_hold(nodes: &[Node], payloads: u64) -> bool {
 }
 
 #[test]
-fn a_byte_flipped_in_a_payload_file_and_one_in_the_database_reach_no_reader_and_are_repaired_from_another_node() {
+fn damage_to_a_large_and_a_small_payload_reaches_no_reader_and_is_repaired_from_another_node() {
     let mut network = Network::of(3);
     let (large, small) = (noise(LARGE, 1), noise(3000, 2));
     let paths = [network.nodes[0].upload("large.bin", &large), network.nodes[1].upload("small.bin", &small)];
@@ -56,8 +60,14 @@ fn a_byte_flipped_in_a_payload_file_and_one_in_the_database_reach_no_reader_and_
     assert!(node.server.terminate().success());
     // The byte is deep inside, so the answer has begun when the node finds the damage.
     flip(&payload_file(node), 2 << 20);
-    flip_in_database(node, &small);
+    // The database cannot correct two bits. The node refuses requests while it examines the database.
+    flip_in_database(node, &small, 2);
     node.restart();
+    eventually("it serves the small payload", || {
+        let answer = node.get(&paths[1]);
+        assert!(answer.status >= 500 || answer.body == small, "status {}", answer.status);
+        answer.status == 200
+    });
     for (path, bytes) in paths.iter().zip([&large, &small]) {
         for node in &network.nodes {
             let answer = node.get(path);
@@ -138,12 +148,41 @@ fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_index_of_keys_is_repaired_at_the_start() {
+fn a_flipped_bit_in_the_log_is_corrected_before_another_node_catches_up_from_it() {
+    let mut network = Network::of(3);
+    eventually("all vote", || {
+        network.nodes.iter().all(|node| node.status()["epoch"]["voters"].as_array().is_some_and(|all| all.len() == 3))
+    });
+    eventually("the bucket is made", || network.nodes[0].put("/-/buckets/app", b"").status / 100 == 2);
+    network.nodes[2].server.kill();
+    eventually("it is written", || network.nodes[1].put("/app/the-invoice.txt", b"sum-1000-euro").status / 100 == 2);
+    let hash = *blake3::hash(b"sum-1000-euro").as_bytes();
+    network.nodes[0].server.kill();
+    let node = &mut network.nodes[1];
+    assert!(node.server.terminate().success());
+    // The record and the log's copy of the write have the BLAKE3 hash before the SHA-256.
+    flip_in_database(node, &[&hash[..], &<sha2::Sha256 as sha2::Digest>::digest(b"sum-1000-euro")[..4]].concat(), 1);
+    for number in [1, 2, 0] {
+        network.nodes[number].restart();
+        if number == 2 {
+            eventually("it has caught up", || network.nodes[2].get("/app/the-invoice.txt").status == 200);
+        }
+    }
+    for node in &network.nodes {
+        eventually("it serves the object", || node.get("/app/the-invoice.txt").text() == "sum-1000-euro");
+    }
+    assert!(damage(&network.nodes[1], "corrected_bits") > 0);
+    let doctor = node_command().args(["doctor", "--node", &network.nodes[1].server.url]).output().unwrap();
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("flipped bits were corrected"));
+}
+
+#[test]
+fn a_damaged_index_of_keys_is_rebuilt_at_the_start() {
     let mut node = Node::alone();
     assert_eq!(node.put("/-/buckets/app", b"").status / 100, 2);
     assert_eq!(node.put("/app/listed-key", b"a").status, 201);
     assert!(node.server.terminate().success());
-    flip_in_database(&node, b"app\0listed-key");
+    flip_in_database(&node, b"app\0listed-key", 2);
     node.restart();
     assert_eq!([damage(&node, "indexes"), damage(&node, "records")], [1, 0]);
     eventually("the key is listed", || node.get("/app/").text().contains("listed-key"));
@@ -168,7 +207,6 @@ fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has
     let (code, said) = scrub(node);
     assert_eq!((code, said["scrub"]["bad"].as_u64()), (Some(0), Some(0)), "{said}");
     assert_eq!([&said["scrub"]["payloads"], &said["scrub"]["bytes"]], [2, LARGE + 3000]);
-    // The running node has verified everything, so a reader would not notice the damage.
     flip(&payload_file(node), 1 << 20);
     let (code, said) = scrub(node);
     assert_eq!((code, said["scrub"]["bad"].as_u64()), (Some(0), Some(1)), "{said}");
