@@ -38,7 +38,7 @@ const AT_ONCE: usize = 64;
 impl Worker {
     /// Purges at all nodes of the owner. It takes at most [`gossip_cdn_protocol::model::purge::WINDOW`] targets.
     pub async fn purge(&self, targets: Vec<PurgeTarget>) -> PurgeResponse {
-        let (me, now, (sender, stamp)) = (self.id(), (self.service.wall)().0 * 1000, oneshot::channel());
+        let (me, now, (sender, stamp)) = (self.id(), self.service.now().0 * 1000, oneshot::channel());
         let saving = self.take(move |purges| {
             let list = purges.next(me, now, &targets);
             sender.send(list.last()).ok();

@@ -78,7 +78,7 @@ impl Request {
     }
 
     pub(crate) fn now(&self) -> WallTime {
-        (self.worker.service.wall)()
+        self.worker.service.now()
     }
 
     /// The purges that cover its URL.

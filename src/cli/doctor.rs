@@ -4,6 +4,7 @@
 //! 2. A check that cannot get the information it needs reports unknown, which is neither a pass nor a failure.
 //! 3. Every fault gives the exit code 1, also a node that does not answer: for `doctor` that is a diagnosis.
 
+mod clocks;
 mod consensus;
 mod data;
 mod members;
@@ -163,6 +164,7 @@ async fn inspect_network(
     }
     findings.extend(members::check(&status.standing, &known));
     findings.extend(placement.and_then(|placement| storage::full_members(placement, &known)));
+    findings.extend(clocks::check(&status.time, &known));
     findings.extend(reachability::check(status, &known));
     findings.extend(readiness::of_members(&known, &map));
     if !versions::has_incompatible_voter(status) {
@@ -196,7 +198,9 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
             let date = response.headers().get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
             let theirs = date.and_then(|date| date.duration_since(std::time::UNIX_EPOCH).ok());
             let ours = Duration::from_millis(clock.now().wall.0);
-            findings.push(theirs.map_or_else(|| Finding::unknown("clock", "the node sent no Date header"), |theirs| clocks(ours, theirs)));
+            findings.push(
+                theirs.map_or_else(|| Finding::unknown("clock", "the node sent no Date header"), |theirs| compare_clocks(ours, theirs)),
+            );
             true
         }
         Err(error) => {
@@ -238,7 +242,7 @@ fn plain_keys(status: &StatusResponse) -> Option<Finding> {
 }
 
 /// Compares two clocks, both as time since 1970. A date in a header has whole seconds.
-fn clocks(ours: Duration, theirs: Duration) -> Finding {
+fn compare_clocks(ours: Duration, theirs: Duration) -> Finding {
     let apart = ours.abs_diff(theirs).saturating_sub(Duration::from_secs(1));
     let detail = match apart.as_secs() == 0 {
         true => "the clocks of the node and this machine agree".to_owned(),
@@ -287,13 +291,13 @@ mod tests {
     #[test]
     fn clocks_apart_are_judged() {
         let at = Duration::from_secs;
-        let verdict = |ours, theirs| clocks(at(ours), at(theirs)).verdict;
+        let verdict = |ours, theirs| compare_clocks(at(ours), at(theirs)).verdict;
         assert_eq!(verdict(1000, 1000), Verdict::Fine);
         assert_eq!(verdict(1000, 995), Verdict::Fine);
         assert_eq!([verdict(1000, 1010), verdict(1010, 1000)], [Verdict::Warning; 2]);
         assert_eq!([verdict(1000, 1700), verdict(1700, 1000)], [Verdict::Fault; 2]);
-        assert!(clocks(at(1010), at(1000)).detail.contains("behind"));
-        assert!(clocks(Duration::from_millis(1_001_900), at(1000)).detail.contains("agree"), "a date has whole seconds");
+        assert!(compare_clocks(at(1010), at(1000)).detail.contains("behind"));
+        assert!(compare_clocks(Duration::from_millis(1_001_900), at(1000)).detail.contains("agree"), "a date has whole seconds");
     }
 
     #[test]

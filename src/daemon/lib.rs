@@ -514,7 +514,7 @@ fn serve(
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let (own_names, max_waiting) = (settings.own_names.clone(), settings.max_requests);
-    let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
+    let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone());
     let (own_service, proxies) = (service.clone(), config.trusted_proxies.clone());
     let relay = Relay::new(driver.clone(), config.relay_rate);
     let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
@@ -583,7 +583,7 @@ fn certificate_expiry(certificate: Option<Arc<Certificate>>, renewed: Option<Arc
     Box::new(move || certificate.as_deref().map(Certificate::expiry).or_else(|| renewed.as_ref()?.expiry()))
 }
 
-/// The wall clock, for times that people see.
+/// This machine's own wall clock, for the scrub and for certificates.
 fn wall() -> gossip_cdn_protocol::WallTime {
     Clock::new().now().wall
 }

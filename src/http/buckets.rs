@@ -125,8 +125,8 @@ pub(crate) async fn list_keys(
     let bucket = find(&request, &service, &name)?;
     let query = KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? };
     let page = service.buckets.keys(&auth::freshness(&request), &name, query).await?;
-    let object = |ListedObject { key, stamp, hash, size, .. }| {
-        let (id, created) = (service.buckets.id(&name, &key).to_string(), written(stamp, (service.wall)()));
+    let object = |ListedObject { key, date, hash, size, .. }| {
+        let (id, created) = (service.buckets.id(&name, &key).to_string(), written(date.time, service.now()));
         ObjectResponse { id, key, size, blake3: hash.to_string(), created }
     };
     let objects = page.objects.into_iter().map(object).collect();

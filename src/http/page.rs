@@ -73,7 +73,7 @@ pub(crate) async fn page(
 
 async fn content(service: &Service, origin: &str) -> Result<String, Error> {
     let overview = service.overview(NEWEST).await?;
-    let now = (service.wall)();
+    let now = service.now();
     let blobs: Vec<BlobResponse> =
         overview.newest.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(origin, *blob, record, now)).collect();
     let parts = [

@@ -57,7 +57,7 @@ impl BucketSettings {
     /// The settings in force, with the time of creation filled in; `None` if the bucket is unknown or removed.
     pub fn of(record: &Record) -> Option<Self> {
         record.winner()?.content.bucket()?;
-        let live = || record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.bucket()?)));
+        let live = || record.versions().iter().filter_map(|version| Some((version.date().time, version.content.bucket()?)));
         let (_, first) = live().min_by_key(|(_, settings)| settings.is_provisional)?;
         let rivals = || live().filter(|(_, settings)| settings.is_provisional == first.is_provisional);
         let (created, incarnation) = rivals().map(|(written, settings)| (settings.created_by(written), settings.incarnation)).max()?;

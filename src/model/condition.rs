@@ -149,7 +149,7 @@ impl Precondition {
     fn check(&self, record: &Record, content: &Content) -> Result<(), Rejection> {
         let live = record.winner().filter(|winner| !winner.content.is_tombstone());
         let payload = live.and_then(|winner| winner.content.payload());
-        let written = live.map(|winner| winner.written().wall().0 / 1000);
+        let written = live.map(|winner| winner.date().time.0 / 1000);
         let has_tag = |tags: &[Tag]| payload.is_some_and(|payload| tags.iter().any(|tag| tag.names(payload)));
         let holds = match self {
             Self::Exists => live.is_some(),

@@ -40,6 +40,6 @@ pub use ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
 pub use member::{Member, MemberState, Reachability};
 pub use record::Record;
 pub use stamp::Stamp;
-pub use time::{Instant, Now, WallTime};
+pub use time::{Instant, NetworkTime, Now, WallTime};
 pub use vector_clock::VectorClock;
 pub use version::{Content, Payload, Version, VersionId};

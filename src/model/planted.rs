@@ -180,8 +180,16 @@ bugs! {
     ArchiveNotAwaited = "archive-not-awaited",
     /// The coordinator ignores retentions and legal holds.
     LockIgnored = "lock-ignored",
-    /// The latest clock of a majority tells the time, instead of the earliest.
+    /// The latest clock among the voters gives the network's time.
     LatestClockTrusted = "latest-clock-trusted",
+    /// A node dates its writes by its own clock, although it knows the network's time.
+    OwnClockTrusted = "own-clock-trusted",
+    /// The date of a version is the time in its stamp, however far ahead that is.
+    DatedByStamp = "dated-by-stamp",
+    /// A date counts as confirmed without network time.
+    DateUnmarked = "date-unmarked",
+    /// A retention begins without network time.
+    RetentionWithoutTime = "retention-without-time",
     /// A node changes its relays without a new incarnation number.
     RelaysWithoutIncarnation = "relays-without-incarnation",
     /// A cached response carries the number of the purges at the end of its fetch.

@@ -5,10 +5,11 @@
 //! incremented, and a counter overflow carries into the milliseconds, which preserves the order.
 //!
 //! 1. If a node creates a stamp after it has seen another stamp, the new stamp is greater, regardless of clock skew.
-//!    Rule 2 is the only exception.
+//!    Rules 2 and 3 are the only exceptions.
 //! 2. A received stamp that is more than [`MAX_AHEAD`] in the future does not advance the node's clock. So one wrong
 //!    clock cannot advance all clocks in the network. A write that replaces a version with such a stamp still gets a
 //!    greater stamp.
+//! 3. If the wall clock steps back by more than [`MAX_LEAD`], the stamps follow it, as after a restart.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,6 +23,9 @@ use crate::time::WallTime;
 /// differ by less. It is also so little that a wrong clock, or a liar, does no harm by dating all new writes that far
 /// ahead.
 pub const MAX_AHEAD: Duration = Duration::from_secs(10);
+
+/// How far the hybrid clock may be ahead of the wall clock.
+pub const MAX_LEAD: Duration = Duration::from_mins(1);
 
 /// A point on a hybrid logical clock: milliseconds since 1970 in the upper 48 bits, a counter in the lower 16.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -76,6 +80,9 @@ impl HybridClock {
     ///
     /// If `floor` lies far ahead, the stamp does too, and the clock itself stays where it was.
     pub fn stamp(&mut self, wall: WallTime, floor: Stamp) -> Stamp {
+        if Duration::from_millis(self.last.wall().0.saturating_sub(wall.0)) > MAX_LEAD {
+            self.last = Stamp::default();
+        }
         let own = Stamp(self.last.0 + 1).max(Stamp::at(wall));
         if floor < own {
             self.last = own;
@@ -117,6 +124,13 @@ mod tests {
         let ahead = Stamp::at(WallTime(10_000_000_000));
         assert!(clock.stamp(WallTime(1000), ahead) > ahead);
         assert!(clock.stamp(WallTime(1000), Stamp::default()) < ahead, "the node's own clock was not dragged along");
+    }
+
+    #[test]
+    fn stamps_come_back_from_the_future_with_the_wall_clock() {
+        let mut clock = HybridClock::default();
+        clock.stamp(WallTime(10_000_000_000), Stamp::default());
+        assert_eq!(clock.stamp(WallTime(1000), Stamp::default()), Stamp::at(WallTime(1000)));
     }
 
     #[test]

@@ -5,6 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::planted::{Bug, is_planted};
+
+/// A clock that is within so many milliseconds of the network's time is used as it is. It is then as exact as a
+/// measurement over the network, and runs more evenly.
+pub const TOLERANCE: u64 = 1000;
+
 /// A point on the monotonic clock of one process: microseconds since a start of the shell's choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Instant(pub u64);
@@ -38,11 +44,52 @@ pub struct Now {
 }
 
 impl Now {
-    /// The wall time at `moment`, counted back from the current wall time, so that clock changes in between do not
-    /// matter.
+    /// The wall time at an earlier or later `moment`, counted from this wall time on the monotonic clock. So changes of
+    /// the wall clock in between do not matter.
     pub fn wall_at(self, moment: Instant) -> WallTime {
-        let ago = u64::try_from(self.instant.since(moment).as_millis()).unwrap_or(u64::MAX);
-        WallTime(self.wall.0.saturating_sub(ago))
+        let ago = self.instant.0.saturating_sub(moment.0) / 1000;
+        let ahead = moment.0.saturating_sub(self.instant.0) / 1000;
+        WallTime(self.wall.0.saturating_sub(ago).saturating_add(ahead))
+    }
+}
+
+/// What a node knows of the time of its network (proposal 0057).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum NetworkTime {
+    /// The node is the only voter, or has no log. Its own clock counts.
+    #[default]
+    Own,
+    /// There is one voter, and its clock has jumped within the last hour.
+    Jumped,
+    /// The clocks of a majority of the voters agree, and had reached this time at this instant.
+    Agreed(Now),
+    /// The node waits for the clocks of the voters, for two seconds at most. This is the last time that they agreed on.
+    Measuring(Option<Now>),
+    /// No majority of the voters is known to agree.
+    Unknown,
+}
+
+impl NetworkTime {
+    /// The time by which a lock may end or an object expire, when the node's clocks show `own`. `None` if no time can
+    /// be relied on.
+    pub fn reached(self, own: Now) -> Option<WallTime> {
+        match self {
+            Self::Own => Some(own.wall),
+            Self::Agreed(agreed) => Some(agreed.wall_at(own.instant)),
+            Self::Jumped | Self::Measuring(_) | Self::Unknown => None,
+        }
+    }
+
+    /// The best estimate of the time, when the node's clocks show `own`.
+    pub fn correct(self, own: Now) -> Now {
+        let (Self::Agreed(agreed) | Self::Measuring(Some(agreed))) = self else { return own };
+        let wall = agreed.wall_at(own.instant);
+        if wall.0.abs_diff(own.wall.0) <= TOLERANCE || is_planted(Bug::OwnClockTrusted) { own } else { Now { wall, ..own } }
+    }
+
+    /// Whether a retention may begin. A single voter will never know better.
+    pub fn may_begin_retention(self) -> bool {
+        matches!(self, Self::Own | Self::Jumped | Self::Agreed(_))
     }
 }
 
@@ -56,6 +103,6 @@ mod tests {
         let now = |wall| Now { instant: Instant(5_000_000), wall: WallTime(wall) };
         assert_eq!((now(9_000).wall_at(moment), now(1_009_000).wall_at(moment)), (WallTime(6_000), WallTime(1_006_000)));
         assert_eq!(now(1_000).wall_at(moment), WallTime(0));
-        assert_eq!(now(9_000).wall_at(Instant(6_000_000)), WallTime(9_000), "what lies ahead is now");
+        assert_eq!(now(9_000).wall_at(Instant(6_000_000)), WallTime(10_000));
     }
 }

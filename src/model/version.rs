@@ -2,6 +2,7 @@
 //! delete. [`crate::record`] resolves conflicts between versions.
 
 mod content;
+mod date;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,6 +11,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use self::content::{Blob, Content, Payload, PayloadKind};
+pub use self::date::Date;
 use crate::admission::Seal;
 use crate::horizon::Horizon;
 use crate::ids::{NameError, NodeId};
@@ -62,7 +64,7 @@ text_serde!(VersionId);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
-    /// When it was written, on the hybrid clock of its writer.
+    /// Its place in the order of writes, on the hybrid clock of its writer. For the time, see [`Self::date`].
     pub stamp: Stamp,
     /// The node that wrote it, or the log if it was an ordered write.
     pub writer: NodeId,

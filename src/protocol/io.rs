@@ -426,6 +426,10 @@ pub struct Status {
     pub counters: Counters,
     /// The log.
     pub log: LogStatus,
+    /// What this node knows of the network's time.
+    pub time: crate::NetworkTime,
+    /// See [`crate::Node::wrong_clocks`].
+    pub wrong_clocks: BTreeMap<NodeId, i64>,
     /// Misbehaviour by sender and kind.
     pub misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
 }

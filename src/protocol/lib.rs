@@ -41,7 +41,7 @@
 //! | [`writes`] | strong consistency: ordered writes, their pins, and read barriers |
 //! | [`placement`] | replication of payloads: transfers, acks, repair, handoff, quotas |
 //! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, catch-up, read-after-write |
-//! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys |
+//! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys, the network's time |
 //! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |
 //! | [`log`] | the replicated log: causal broadcast and Multi-Paxos |
 //! | [`calls`], `schedule` | the ids that match results to requests; a queue of deadlines |
@@ -62,8 +62,8 @@ pub mod writes;
 pub use gossip_cdn_model as model;
 pub use io::{Command, Event, Input, Output, Persist, Reply};
 pub use model::{
-    BlobId, Content, ContentHash, Instant, Member, MemberState, NodeId, Now, Payload, PublicKey, Reachability, Record, Sha256Digest, Stamp,
-    StoreError, VectorClock, Version, VersionId, WallTime, planted,
+    BlobId, Content, ContentHash, Instant, Member, MemberState, NetworkTime, NodeId, Now, Payload, PublicKey, Reachability, Record,
+    Sha256Digest, Stamp, StoreError, VectorClock, Version, VersionId, WallTime, planted,
 };
 pub use node::{Config, Identity, Node};
 pub use store::Store;

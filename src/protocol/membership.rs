@@ -23,6 +23,7 @@
 mod absent;
 mod acquaintance;
 pub(crate) mod allowance;
+pub(crate) mod clocks;
 pub(crate) mod contacts;
 pub mod duplicates;
 pub(crate) mod health;

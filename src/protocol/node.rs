@@ -29,6 +29,7 @@ mod recovery;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod time;
 mod trust;
 mod work;
 mod writes;
@@ -51,6 +52,7 @@ use crate::log::replica::{LogPurpose, Replica};
 use crate::log::tail::Retention;
 use crate::membership::Membership;
 use crate::membership::allowance::Allowances;
+use crate::membership::clocks::Clocks;
 use crate::membership::contacts::Contacts;
 use crate::membership::duplicates::Uniqueness;
 use crate::membership::incidents::Incidents;
@@ -156,6 +158,8 @@ enum Purpose {
     /// For the catch-up with that number.
     CatchUp(NodeId, u64),
     Freeze(NodeId),
+    /// Asks a voter for the time on its clock.
+    Time(NodeId),
     Introduction(String, Option<ClientCall>),
     /// The second direct call of a probe.
     Probe(NodeId),
@@ -222,6 +226,9 @@ pub struct Node<S> {
     allowances: Allowances,
     records: Records<S>,
     clock: HybridClock,
+    clocks: Clocks,
+    /// The log and the number of the epoch from whose voters the network's time was last derived.
+    timed_epoch: Option<(uuid::Uuid, u64)>,
     membership: Membership,
     contacts: Contacts,
     ledger: Ledger,
@@ -331,6 +338,8 @@ impl<S: Store> Node<S> {
             credentials: config.credentials,
             allowances: Allowances::default(),
             clock: HybridClock::default(),
+            clocks: Clocks::new(me.id, now),
+            timed_epoch: None,
             callbacks: Callbacks::new(me.relays().to_vec(), now.instant),
             last_reachability: Reachability::Unknown,
             uncallable: Incidents::default(),
@@ -408,15 +417,20 @@ impl<S: Store> Node<S> {
         self.counters
     }
 
-    /// Handles an input and appends the resulting outputs to `out`.
-    pub fn handle(&mut self, now: Now, input: Input, out: &mut Outbox) {
+    /// Handles an input and appends the resulting outputs to `out`. `own` is the time on this node's own clocks.
+    pub fn handle(&mut self, own: Now, input: Input, out: &mut Outbox) {
         if let Some(error) = &self.stopped {
             refuse(error, false, input, &self.cluster, out);
             return;
         }
+        let mut now = self.keep_time(own, out);
         let done = match &self.renounced {
             Some(conflict) => self.wind_up(now, input, &ending(conflict), out),
-            None => self.take(now, input, out).and_then(|()| self.work(now, out)),
+            None => self.take(now, input, out).and_then(|()| {
+                // The input may have brought the reading of a clock.
+                now = self.keep_time(own, out);
+                self.work(now, out)
+            }),
         };
         if let Err(error) = done.and_then(|()| self.write_log(now, out)) {
             self.fail(error, out);

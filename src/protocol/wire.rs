@@ -10,7 +10,7 @@
 //! | `i` | incarnation of the sender | | `s` | number of a sketch kept for the peer |
 //! | `o` | the sender is occupied, so send no sketch | | `f` | fingerprint of the log |
 //! | `h` | the log, and whether it is young | | `g` | fingerprint of the ledger of keys |
-//! | `l` | fingerprint of the layout | | | |
+//! | `l` | fingerprint of the layout | | `t` | time on the sender's clock |
 //!
 //! The table uses these terms:
 //!

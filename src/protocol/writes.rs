@@ -51,7 +51,7 @@ use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::member::Member;
 use crate::model::owner::OwnerId;
 use crate::model::stamp::HybridClock;
-use crate::model::time::{Instant, Now};
+use crate::model::time::{Instant, NetworkTime, Now};
 use crate::placement::Placement;
 use crate::placement::transfer::Transfers;
 use crate::planted::{Bug, is_planted};
@@ -73,6 +73,7 @@ pub(crate) struct Writes {
 /// What [`Writes`] borrows from its node for one step.
 pub(crate) struct Context<'a, S> {
     pub(crate) now: Now,
+    pub(crate) time: NetworkTime,
     pub(crate) members: &'a Membership,
     /// `None` in an open network.
     pub(crate) credentials: Option<&'a Credentials>,
@@ -231,7 +232,7 @@ impl Writes {
                 );
             }
             WritePurpose::Barrier(round, asked) => {
-                let vote = if let Some(Answer::Barrier(answer)) = answer { answer.slot.map(|slot| (slot, answer.time)) } else { None };
+                let vote = if let Some(Answer::Barrier(answer)) = answer { answer.slot } else { None };
                 self.barriers.on_answer(round, (peer, asked), vote, cx.now.instant);
             }
         }

@@ -44,7 +44,7 @@ pub(super) fn check(call: &Call, operation: &str) -> Result<(), ApiError> {
 
 /// Whether the object differs from the one that the client has. Fails if a precondition does not hold.
 pub(super) fn is_modified(call: &Call, preconditions: &Preconditions, found: &Found) -> Result<bool, ApiError> {
-    match preconditions.of_read(&found.payload, found.written(), call.now()) {
+    match preconditions.of_read(&found.payload, found.written(), found.date(), call.now()) {
         ReadOutcome::Proceed => Ok(true),
         ReadOutcome::NotModified => Ok(false),
         ReadOutcome::Failed => Err(ApiError::precondition()),

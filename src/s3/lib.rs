@@ -250,7 +250,7 @@ impl Call {
     }
 
     fn now(&self) -> WallTime {
-        (self.service.wall)()
+        self.service.now()
     }
 }
 

@@ -65,7 +65,7 @@ impl Listing {
         dto::Object {
             key: self.text(&object.key),
             e_tag: Some(tag(object.tag, &object.hash)),
-            last_modified: timestamp(object.stamp.wall()),
+            last_modified: timestamp(object.date.time),
             size: object.size.try_into().ok(),
             owner,
             storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),

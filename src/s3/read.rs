@@ -95,12 +95,12 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     let tag = format!("\"{}\"", tag_of(&found.payload).value());
     let mut headers = HeaderMap::with_capacity(8);
     add(&mut headers, "etag", &tag);
-    add(&mut headers, "last-modified", &httpdate::fmt_http_date(seconds(found.written().wall())));
+    add(&mut headers, "last-modified", &httpdate::fmt_http_date(seconds(found.date())));
     call.service.authorize_version(&call.principal(), found).map_err(refusal)?;
     if let Some(object) = object {
         let config = call.service.buckets.bucket(&object.bucket)?.map(|bucket| bucket.config).unwrap_or_default();
         caching::allow_if_public(call, &config, object);
-        call.set_version_headers(&config, (object, *size), found.written(), config.versioning.map(|_| object.version_id()));
+        call.set_version_headers(&config, (object, *size), found.date(), config.versioning.map(|_| object.version_id()));
         call.set_annotation_headers(object);
     }
     let preconditions = preconditions(call);
@@ -191,7 +191,7 @@ pub(super) async fn head_object(call: &Call, input: dto::HeadObjectInput) -> Ans
 pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttributesInput) -> Answer<dto::GetObjectAttributesOutput> {
     let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = input;
     let found = find(call, &bucket, &key, version_id.as_deref()).await?;
-    let (written, Found { payload, .. }) = (found.written(), found);
+    let (written, Found { payload, .. }) = (found.date(), found);
     let limit = list::limit(max_parts)?;
     let object_parts = payload.object().map(Object::part_list).filter(|parts| !parts.is_empty()).map(|parts| {
         let total_parts_count = parts.len().try_into().ok();
@@ -208,7 +208,7 @@ pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttr
             with_checksum!(Some(checksum), Checksum { checksum_type: Some(dto::ChecksumType::from_static(checksum.kind().name())) })
         }),
         e_tag: Some(tag_of(&payload)),
-        last_modified: timestamp(written.wall()),
+        last_modified: timestamp(written),
         version_id: payload.object().map(Object::version_id).filter(|id| *id != ObjectVersionId::Null).map(|id| id.to_string()),
         object_parts,
         object_size: payload.size.try_into().ok(),

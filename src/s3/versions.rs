@@ -1,12 +1,12 @@
 //! Implements versioning and object lock: their settings, retentions, legal holds, and the headers about a version.
 
-use gossip_cdn_protocol::Stamp;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockMode, LockSettings, Period, Retention};
+use gossip_cdn_protocol::{Stamp, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
@@ -42,12 +42,12 @@ impl Call {
         &self,
         config: &BucketConfig,
         (object, size): (&Object, u64),
-        written: Stamp,
+        date: WallTime,
         id: Option<ObjectVersionId>,
     ) {
         id.inspect(|id| self.set_header("x-amz-version-id", id));
         if !object.is_archived
-            && let Some((due, rule)) = config.lifecycle.expiry(&object.key, size, &object.tags, Standing::Current(written.wall()))
+            && let Some((due, rule)) = config.lifecycle.expiry(&object.key, size, &object.tags, Standing::Current(date))
         {
             let (date, id) = (httpdate::fmt_http_date(seconds(due)), utf8_percent_encode(&rule.id, CONTROLS));
             self.set_header("x-amz-expiration", format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""));
@@ -60,7 +60,9 @@ impl Call {
     /// The same for an object that it has written.
     pub(super) fn set_written_headers(&self, object: &Object, size: u64, written: Stamp) -> Result<(), ApiError> {
         let config = self.service.buckets.bucket(&object.bucket)?.map(|bucket| bucket.config).unwrap_or_default();
-        self.set_version_headers(&config, (object, size), written, config.keeps_versions().then_some(ObjectVersionId::Stamp(written)));
+        // A stamp is ahead of its date if it follows one from a wrong clock.
+        let date = written.wall().min(self.now());
+        self.set_version_headers(&config, (object, size), date, config.keeps_versions().then_some(ObjectVersionId::Stamp(written)));
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_model::{BlobId, Payload, Record, Stamp, Version, VersionId, WallTime};
+use gossip_cdn_model::{BlobId, Payload, Record, Version, VersionId, WallTime};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -167,7 +167,7 @@ impl BlobResponse {
             key: payload.and_then(|payload| Some(payload.object()?.key.clone())),
             blake3: payload.map(|payload| payload.hash.to_string()),
             sha256: payload.map(|payload| payload.sha256.to_string()),
-            created: written(version.stamp, now),
+            created: written(version.stamp.wall(), now),
             deleted: payload.is_none(),
             conflict: false,
             public: payload.is_some_and(|payload| payload.is_public_blob()),
@@ -183,6 +183,7 @@ impl BlobResponse {
         Self {
             bucket,
             key,
+            created: written(version.date().time, now),
             deleted: version.content.is_tombstone(),
             ..Self::new(base_url, blob, version.id(), version.content.payload(), now)
         }
@@ -218,8 +219,8 @@ impl LiveVersion {
 
 /// When a version was written, in the format of RFC 3339. Never later than now, even if the clock of another node is
 /// ahead.
-pub fn written(stamp: Stamp, now: WallTime) -> String {
-    rfc3339(stamp.wall().min(now))
+pub fn written(date: WallTime, now: WallTime) -> String {
+    rfc3339(date.min(now))
 }
 
 #[cfg(test)]
@@ -228,7 +229,7 @@ mod tests {
 
     #[test]
     fn nothing_was_written_in_the_future() {
-        let at = |now| written(Stamp::at(WallTime(784_111_777_500)), WallTime(now));
+        let at = |now| written(WallTime(784_111_777_500), WallTime(now));
         assert_eq!(at(784_111_778_000), "1994-11-06T08:49:37.500Z");
         assert_eq!(at(784_111_777_000), "1994-11-06T08:49:37.000Z");
     }

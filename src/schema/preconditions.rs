@@ -116,9 +116,9 @@ impl Preconditions {
         matches!(&self.if_none_match, Some(Tags::Of(tags)) if tags.iter().any(|tag| tag == opaque(etag)))
     }
 
-    /// Evaluates a read of a payload that was written at that time.
-    pub fn of_read(&self, payload: &Payload, written: Stamp, now: WallTime) -> ReadOutcome {
-        self.evaluate(|tag| to_model(tag).names(payload), Some(last_modified(written, now)), is_second_over(written, now))
+    /// Evaluates a read of a payload that was uploaded with that stamp, at that date.
+    pub fn of_read(&self, payload: &Payload, written: Stamp, date: WallTime, now: WallTime) -> ReadOutcome {
+        self.evaluate(|tag| to_model(tag).names(payload), Some(last_modified(date, now)), is_second_over(written, now))
     }
 
     /// Evaluates a read of a response with these values of `ETag` and `Last-Modified`.
@@ -255,11 +255,12 @@ fn to_model(tag: &str) -> Tag {
 
 /// When a version was written, in whole seconds like HTTP dates. Never later than now, even if the clock of another
 /// node is ahead (RFC 9110 section 8.8.2.1).
-pub fn last_modified(written: Stamp, now: WallTime) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs(written.wall().min(now).0 / 1000)
+pub fn last_modified(date: WallTime, now: WallTime) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(date.min(now).0 / 1000)
 }
 
-/// Until the second of a version is over, another write may get the same date.
+/// Until the second of a version is over, another write may get the same date. The stamp decides: if it lies
+/// ahead of the date, an earlier version may have had a later date.
 fn is_second_over(written: Stamp, now: WallTime) -> bool {
     written.wall().0 / 1000 < now.0 / 1000
 }
@@ -268,7 +269,7 @@ fn is_second_over(written: Stamp, now: WallTime) -> bool {
 /// that date, and none will.
 fn strong_date(record: &Record, now: WallTime) -> Option<SystemTime> {
     let [only] = record.versions() else { return None };
-    (is_second_over(only.written(), now) && !only.shares_second).then(|| last_modified(only.written(), now))
+    (is_second_over(only.written(), now) && !only.shares_second).then(|| last_modified(only.date().time, now))
 }
 
 #[cfg(test)]
@@ -333,9 +334,9 @@ mod tests {
             (&[("if-match", "no tag")], Failed),
             (&[("if-none-match", "no tag")], Proceed),
         ];
-        let modified = last_modified(Stamp::at(WRITTEN), LATER);
+        let modified = last_modified(WRITTEN, LATER);
         for (lines, outcome) in table {
-            assert_eq!(parse(lines).of_read(&payload(), Stamp::at(WRITTEN), LATER), outcome, "{lines:?}");
+            assert_eq!(parse(lines).of_read(&payload(), Stamp::at(WRITTEN), WRITTEN, LATER), outcome, "{lines:?}");
             assert_eq!(parse(lines).of_response(Some(tag), Some(modified)), outcome, "{lines:?}");
         }
     }
@@ -348,11 +349,11 @@ mod tests {
 
     #[test]
     fn a_date_proves_nothing_before_its_second_is_over() {
-        let judge = |now| parse(&[("if-modified-since", THEN)]).of_read(&payload(), Stamp::at(WRITTEN), now);
+        let judge = |now| parse(&[("if-modified-since", THEN)]).of_read(&payload(), Stamp::at(WRITTEN), WRITTEN, now);
         assert_eq!(judge(WallTime(784_111_777_900)), ReadOutcome::Proceed, "another write may follow");
         assert_eq!(judge(WallTime(784_111_777_000)), ReadOutcome::Proceed, "the clock of another node is ahead");
         assert_eq!(judge(LATER), ReadOutcome::NotModified);
-        let modified = last_modified(Stamp::at(WRITTEN), WallTime(784_111_000_000));
+        let modified = last_modified(WRITTEN, WallTime(784_111_000_000));
         assert_eq!(modified, SystemTime::UNIX_EPOCH + Duration::from_secs(784_111_000), "never in the future");
     }
 

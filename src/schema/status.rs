@@ -90,6 +90,9 @@ pub struct StatusResponse {
     pub counters: BTreeMap<String, u64>,
     /// Counters for payload transfers from other nodes since the node started.
     pub transfers: BTreeMap<String, u64>,
+    /// What this node knows of the network's time, and of the members' clocks.
+    #[serde(default)]
+    pub time: TimeStatus,
     /// Counts of corrupted data found on this node.
     pub damage: Damage,
     /// The progress or result of the latest scrub (integrity check).
@@ -287,6 +290,34 @@ pub struct Damage {
     /// The number of flipped bits that were corrected in the database since the node started.
     #[serde(default)]
     pub corrected_bits: u64,
+}
+
+/// What a node knows of the network's time.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct TimeStatus {
+    /// Where the node takes its time from.
+    pub source: TimeSource,
+    /// The members whose clocks are more than a minute off, by their ids. Each has the seconds by which it is ahead of
+    /// the time that this node uses; negative if it is behind.
+    pub wrong_clocks: BTreeMap<String, i64>,
+}
+
+/// Where a node takes its time from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TimeSource {
+    /// The clocks of a majority of the voters, which agree.
+    Network,
+    /// Its own clock, because no other node votes.
+    #[default]
+    Own,
+    /// Its own clock. That of the only voter has jumped, so nothing expires for an hour.
+    Jumped,
+    /// It is waiting for the clocks of the voters.
+    Measuring,
+    /// Its own clock, because no majority of the voters is known to agree. Nothing expires, and no retention begins or
+    /// ends.
+    Unknown,
 }
 
 /// The number of protocol violations of one kind by one peer.

@@ -80,11 +80,12 @@ impl Service {
     async fn send_database(&self, mut saved: Vec<ContentHash>, frames: mpsc::Sender<Frame>) -> Result<(Manifest, Vec<Needed>), Error> {
         // A barrier would make a node without a history found one.
         let is_current = self.driver.status().await?.log.founding.is_none() || self.driver.barrier(Barrier::Read).await.is_ok();
-        let (store, settings, owner, wall) = (self.store.clone(), Arc::clone(&self.settings), self.buckets.owner, self.wall);
+        let (store, settings, owner) = (self.store.clone(), Arc::clone(&self.settings), self.buckets.owner);
+        let driver = self.driver.clone();
         let send = move || {
             saved.sort_unstable();
             let is_saved = |hash| saved.binary_search(&hash).is_ok();
-            let (time, (snapshot, payloads)) = (rfc3339(wall()), store.snapshot(owner, is_saved)?);
+            let (time, (snapshot, payloads)) = (rfc3339(driver.now()), store.snapshot(owner, is_saved)?);
             let (kept, new): (Vec<_>, Vec<_>) = payloads.into_iter().partition(|payload| is_saved(payload.hash));
             let manifest = Manifest {
                 format: Snapshot::FORMAT,

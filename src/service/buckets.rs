@@ -58,8 +58,6 @@ pub struct Buckets {
     blobs: Arc<Blobs>,
     /// Their owner.
     pub owner: OwnerId,
-    /// Reads the wall clock.
-    pub(crate) wall: fn() -> WallTime,
 }
 
 /// A bucket and its settings.
@@ -112,13 +110,18 @@ impl Service {
 
 impl Buckets {
     /// The buckets of the node's own owner.
-    pub fn new(store: Store, blobs: Blobs, wall: fn() -> WallTime) -> Self {
-        Self { owner: store.identity().owner(), store, blobs: Arc::new(blobs), wall }
+    pub fn new(store: Store, blobs: Blobs) -> Self {
+        Self { owner: store.identity().owner(), store, blobs: Arc::new(blobs) }
     }
 
     /// The buckets of another owner, which this node can only read.
     pub fn of(&self, owner: OwnerId) -> Self {
         Self { owner, ..self.clone() }
+    }
+
+    /// See [`Service::now`].
+    pub(crate) fn now(&self) -> WallTime {
+        self.blobs.driver.now()
     }
 
     /// The GUID of a key.

@@ -144,7 +144,7 @@ impl DataHealth {
     }
 
     async fn count(&self) -> Result<FinishedCount, Error> {
-        let (circumstances, began, started) = (self.circumstances().await?, (self.checker.wall)(), Instant::now());
+        let (circumstances, began, started) = (self.circumstances().await?, self.checker.driver.now(), Instant::now());
         let (mut files, mut pages) = (FileCounts::default(), pin!(self.checker.pages(None, Safety::Replicated)));
         let mut fewest_copies = None;
         while let Some(page) = pages.try_next().await? {

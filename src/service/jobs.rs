@@ -4,17 +4,18 @@ mod expiry;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::model::object::lock::DAY;
+use gossip_cdn_protocol::{NetworkTime, NodeId, WallTime};
 use gossip_cdn_schema::status::JobState;
 use gossip_cdn_store::Store;
 use parking_lot::Mutex;
 
 use crate::{Error, Service};
 
-/// An upload is removed after this time without a new part.
-const ABANDONED: Duration = Duration::from_hours(7 * 24);
+/// An upload is removed after so many milliseconds without a new part.
+const ABANDONED: u64 = 7 * DAY;
 /// How often the node looks for such uploads.
 const SWEEP: Duration = Duration::from_mins(1);
 
@@ -63,20 +64,25 @@ pub async fn expire(service: Service) {
 
 /// Removes the multipart uploads that are abandoned, have expired or have lost their bucket, now and every minute.
 pub async fn expire_multipart_uploads(service: Service) {
-    let Service { multipart: uploads, wall, .. } = &service;
+    let uploads = &service.multipart;
     // Read the plans now, so that the first client need not wait for that.
     if let Err(error) = uploads.permits().await {
         tracing::warn!("cannot read the unfinished multipart uploads: {error}");
     }
     loop {
+        while matches!(service.driver.network_time().0, NetworkTime::Measuring(_)) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         for upload in uploads.store.multiparts().await.unwrap_or_default() {
             // This removes an upload whose bucket is gone. One without a readable plan expires like any other.
             let due = uploads.plan(&upload).await.ok().and_then(|plan| {
                 let rules = service.buckets.bucket(&plan.object.bucket).ok()??.config.lifecycle;
-                rules.upload_expiry(&plan.object.key, plan.begun).filter(|due| *due <= wall())
+                rules.upload_expiry(&plan.object.key, plan.begun)
             });
-            let is_abandoned = |touched| touched + ABANDONED < SystemTime::UNIX_EPOCH + Duration::from_millis(wall().0);
-            if (upload.touched().await.is_ok_and(is_abandoned) || due.is_some() && service.agreed_time().await.ok() >= due)
+            let Some(now) = service.driver.reached_time() else { continue };
+            // A node that is cut off may have outdated rules.
+            let has_expired = due.is_some_and(|due| due <= now) && service.agreed_time().await.is_ok();
+            if (has_expired || upload.is_untouched_since(WallTime(now.0.saturating_sub(ABANDONED))).await.unwrap_or(false))
                 && let Err(error) = uploads.remove(&upload).await
             {
                 tracing::warn!(upload = %upload.id, "cannot remove an abandoned multipart upload: {error}");

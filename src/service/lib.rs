@@ -97,8 +97,6 @@ pub struct Service {
     pub pools: Pools,
     /// The steps before the node stops.
     pub shutdown: Shutdown,
-    /// Reads the wall clock.
-    pub wall: fn() -> WallTime,
     /// Has one permit, for the backup that is under way.
     backups: Arc<Semaphore>,
     /// The status reports of other nodes.
@@ -107,19 +105,17 @@ pub struct Service {
 }
 
 impl Service {
+    /// The network's time or, without that, the time on this node's clock.
+    pub fn now(&self) -> WallTime {
+        self.driver.now()
+    }
+
     /// Returns a function that each worker calls on its own thread to get its instance. `tasks` finishes the writes of
     /// clients that have disconnected.
-    pub fn factory(
-        store: Store,
-        driver: Handle,
-        settings: Settings,
-        tasks: Tasks,
-        wall: fn() -> WallTime,
-    ) -> impl Fn() -> Self + Clone + Send {
+    pub fn factory(store: Store, driver: Handle, settings: Settings, tasks: Tasks) -> impl Fn() -> Self + Clone + Send {
         let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
-        let buckets = Buckets::new(store.clone(), blobs.clone(), wall);
-        let health =
-            DataHealth::new(FileChecker { store: store.clone(), driver: driver.clone(), owner: buckets.owner, wall }, tasks.clone());
+        let buckets = Buckets::new(store.clone(), blobs.clone());
+        let health = DataHealth::new(FileChecker { store: store.clone(), driver: driver.clone(), owner: buckets.owner }, tasks.clone());
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
@@ -140,7 +136,6 @@ impl Service {
             auth: Arc::clone(&auth),
             pools: pools.clone(),
             shutdown: shutdown.clone(),
-            wall,
             backups: Arc::clone(&backups),
             reports: Arc::clone(&reports),
             started,

@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Stamp, VersionId};
+use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Stamp, VersionId, WallTime};
 use gossip_cdn_runtime::peers::{self, RemotePayload, RemoteReader};
 use gossip_cdn_store::ReadView;
 
@@ -62,6 +62,11 @@ impl Found {
     }
 
     /// When its content was uploaded.
+    pub fn date(&self) -> WallTime {
+        self.record.version(self.version).map_or(self.written().wall(), |version| version.date().time)
+    }
+
+    /// The stamp with which its content was uploaded.
     pub fn written(&self) -> Stamp {
         self.payload.object().and_then(|object| object.written).unwrap_or(self.version.stamp)
     }

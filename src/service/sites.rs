@@ -186,7 +186,7 @@ impl Service {
     /// Whether the script of a site or an origin may have run under that host name since that time.
     pub(crate) fn may_have_hosted(&self, host: &str, since: WallTime) -> bool {
         let is_reserved = !host.contains('.') || self.is_own_name(host);
-        let was_restarted = u128::from((self.wall)().0.saturating_sub(since.0)) > self.uptime().as_millis();
+        let was_restarted = u128::from(self.now().0.saturating_sub(since.0)) > self.uptime().as_millis();
         self.sites.find(|| Some(host.to_owned())).is_some() || !is_reserved && (self.sites.has_hosted() || was_restarted)
     }
 
@@ -203,7 +203,7 @@ impl Service {
             Rules::parse(&index.rules).map(|rules| LoadedRelease { index, rules })
         };
         let Some(head) = self.load(&self.sites.heads, bucket, HEAD, parse_head).await? else { return Ok(None) };
-        let Some(release) = head.shown(preview, (self.wall)()) else { return Ok(None) };
+        let Some(release) = head.shown(preview, self.now()) else { return Ok(None) };
         self.load(&self.sites.releases, bucket, &release.index_key(), parse_index).await
     }
 

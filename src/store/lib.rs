@@ -91,7 +91,7 @@ pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use log::{Log, LogSize, PAGE_BYTES};
 pub use multipart::{ChargedKey, Digests, MIN_PART, Multipart, PartWriter, Plan, StoredPart};
-pub use objects::schedule::{ScheduledTask, Subject};
+pub use objects::schedule::{ScheduledTask, Sighting, Subject};
 pub use objects::versions::VersionPage;
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 use parking_lot::Mutex;

@@ -21,6 +21,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -180,10 +181,19 @@ impl Multipart {
         blocking(move || checked_json::from_slice(&fs::read(path)?)).await
     }
 
-    /// When it began or last got a part, by the clock of the file system.
-    pub async fn touched(&self) -> io::Result<std::time::SystemTime> {
+    /// Whether it began and got its last part before that time. A plan or a part that cannot be read has no date, and
+    /// no object can be made from it, so the time of the folder counts then.
+    pub async fn is_untouched_since(&self, time: WallTime) -> io::Result<bool> {
+        if let Ok(plan) = self.plan().await {
+            if plan.begun >= time {
+                return Ok(false);
+            }
+            if let Ok(parts) = self.parts(0, usize::MAX).await {
+                return Ok(parts.iter().all(|part| part.written < time));
+            }
+        }
         let dir = self.dir();
-        blocking(move || dir.metadata()?.modified()).await
+        blocking(move || Ok(dir.metadata()?.modified()? < UNIX_EPOCH + Duration::from_millis(time.0))).await
     }
 
     /// Begins the part with that number. If its size is announced, it must not get more bytes.

@@ -5,7 +5,8 @@
 //!
 //! ```text
 //! key    owner (4), bucket, a zero byte, key
-//! value  stamp (8), BLAKE3 (32), size, ETag or an empty string, flags (1) unless none is set
+//! value  stamp (8), BLAKE3 (32), size, ETag or an empty string, flags (1) unless none is set,
+//!        the date unless the stamp gives it
 //! ```
 //!
 //! The settings of a bucket and a delete marker have no payload, so their hash and their size are zero.
@@ -18,7 +19,8 @@ pub(crate) mod versions;
 
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{ContentHash, Stamp, StoreError, Version};
+use gossip_cdn_protocol::model::version::Date;
+use gossip_cdn_protocol::{ContentHash, Stamp, StoreError, Version, WallTime};
 use redb::Error;
 
 use super::tables::encoding::{Rest, flag, write_number, write_text};
@@ -33,6 +35,10 @@ const HAS_ID: u8 = 1;
 const MARKER: u8 = 2;
 /// The flag of settings with lifecycle rules.
 const HAS_LIFECYCLE: u8 = 4;
+/// The flag of a row that ends with its date.
+const HAS_DATE: u8 = 8;
+/// The flag of a date that is not confirmed.
+const UNCONFIRMED: u8 = 16;
 
 /// Which keys of a bucket to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,8 +69,10 @@ pub struct KeyPage {
 pub struct ListedObject {
     /// Its whole key.
     pub key: String,
-    /// When it was written.
+    /// The stamp of its upload.
     pub stamp: Stamp,
+    /// When it was uploaded.
+    pub date: Date,
     /// BLAKE3 of its bytes.
     pub hash: ContentHash,
     /// Its length in bytes.
@@ -110,11 +118,17 @@ pub(super) fn index_value(version: &Version) -> Vec<u8> {
     let mut bytes = [&version.written().0.to_be_bytes()[..], &hash].concat();
     write_number(&mut bytes, content.payload().map_or(0, |payload| payload.size));
     write_text(&mut bytes, content.object().and_then(|object| object.etag.as_deref()).unwrap_or_default());
-    let flags = flag(HAS_ID, matches!(content.version_id(), Some(ObjectVersionId::Stamp(_))))
+    let date = version.date();
+    let flags = flag(HAS_DATE, date.time != version.written().wall())
+        | flag(UNCONFIRMED, !date.is_confirmed)
+        | flag(HAS_ID, matches!(content.version_id(), Some(ObjectVersionId::Stamp(_))))
         | flag(MARKER, content.is_marker())
         | flag(HAS_LIFECYCLE, content.bucket().is_some_and(|settings| !settings.config.lifecycle.is_empty()));
     if flags != 0 {
         bytes.push(flags);
+    }
+    if flags & HAS_DATE != 0 {
+        write_number(&mut bytes, date.time.0);
     }
     bytes
 }
@@ -122,9 +136,12 @@ pub(super) fn index_value(version: &Version) -> Vec<u8> {
 fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
     let mut rest = Rest(value);
     let (stamp, hash, size) = (Stamp(u64::from_be_bytes(rest.array()?)), ContentHash(rest.array()?), rest.number()?);
-    let (tag, flags) = (Some(rest.text()?).filter(|tag| !tag.is_empty()), rest.0.first().copied().unwrap_or(0));
+    let tag = Some(rest.text()?).filter(|tag| !tag.is_empty());
+    let [flags] = if rest.0.is_empty() { [0] } else { rest.array()? };
+    let time = if flags & HAS_DATE == 0 { stamp.wall() } else { WallTime(rest.number()?) };
+    let date = Date { time, is_confirmed: flags & UNCONFIRMED == 0 };
     let id = if flags & HAS_ID == 0 { ObjectVersionId::Null } else { ObjectVersionId::Stamp(stamp) };
-    Ok(ListedObject { key: key.to_owned(), stamp, hash, size, tag, id, is_marker: flags & MARKER != 0 })
+    Ok(ListedObject { key: key.to_owned(), stamp, date, hash, size, tag, id, is_marker: flags & MARKER != 0 })
 }
 
 fn flags_of(value: &[u8]) -> Result<u8, Error> {

@@ -57,7 +57,7 @@ pub(crate) struct AtRiskQuery {
 #[get("/-/health")]
 pub(crate) async fn health(_may: MayRead, query: Query<HealthQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let (report, counting) = service.health.report(query.fresh.as_deref().is_some_and(is_set)).await?;
-    let (summary, partial) = (summary(report, counting, (service.wall)()), report.is_some_and(|report| report.is_partial));
+    let (summary, partial) = (summary(report, counting, service.now()), report.is_some_and(|report| report.is_partial));
     let (files, counted) = report.map(|report| (report.files, rfc3339(report.began))).unzip();
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, counted, counting, partial }))
 }
@@ -99,7 +99,7 @@ pub(crate) async fn at_risk(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let least = if query.lost.as_deref().is_some_and(is_set) { Safety::Unavailable } else { Safety::UnderReplicated };
-    let (base_url, now, mut blobs) = (base_url_of(&request, &service.settings), (service.wall)(), Vec::new());
+    let (base_url, now, mut blobs) = (base_url_of(&request, &service.settings), service.now(), Vec::new());
     let describe = |file: CheckedFile| {
         let mut blob = BlobResponse::new(&base_url, file.blob, file.version, Some(&file.payload), now);
         blob.copies = Some(file.copies);

@@ -45,7 +45,7 @@ pub(crate) async fn salvage(
 ) -> Result<HttpResponse, HttpError> {
     let (blob, base_url) = (id.parse::<BlobId>()?, base_url_of(&request, &service.settings));
     let survivor = service.find_survivor(blob).await?;
-    let older = BlobResponse::new(&base_url, blob, survivor.version, Some(&survivor.payload), (service.wall)());
+    let older = BlobResponse::new(&base_url, blob, survivor.version, Some(&survivor.payload), service.now());
     if query.confirm {
         Box::pin(service.salvage(principal(&request), client_of(&request), survivor)).await?;
     }

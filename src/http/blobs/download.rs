@@ -219,7 +219,7 @@ pub(crate) async fn send(
     if query.thumbnail.as_deref().is_some_and(is_set) && !is_other_name(&found) {
         return Box::pin(super::thumbnail::answer(request, service, found)).await;
     }
-    let now = (service.wall)();
+    let now = service.now();
     let preconditions = preconditions_of(request.headers());
     #[expect(clippy::result_large_err, reason = "the error is a whole response, such as 304, which a box would slow down")]
     let select = |found: &Found| {
@@ -227,7 +227,7 @@ pub(crate) async fn send(
         if is_other_name(found) {
             return Err(other_name().into());
         }
-        match preconditions.of_read(&found.payload, found.written(), now) {
+        match preconditions.of_read(&found.payload, found.written(), found.date(), now) {
             ReadOutcome::Failed => return Err(Error::Precondition(Some(found.payload.hash)).into()),
             ReadOutcome::NotModified => return Err(Unread::Answered(not_modified(subject_of(request, found, query, policy, now)))),
             ReadOutcome::Proceed => {}
@@ -272,7 +272,7 @@ fn subject_of<'a>(request: &HttpRequest, found: &'a Found, query: &DownloadQuery
     let subject = Subject {
         blob,
         version,
-        modified: last_modified(found.written(), now),
+        modified: last_modified(found.date(), now),
         payload,
         pinned: query.version.is_some(),
         save: query.download.as_deref().is_some_and(is_set),
@@ -305,7 +305,7 @@ pub(crate) async fn whole(
     let Some((found, opened)) = service.read_live(blob).await? else { return Ok(None) };
     service.authorize_version(&principal(request), &found)?;
     let Found { version, ref payload, .. } = found;
-    let modified = last_modified(version.stamp, (service.wall)());
+    let modified = last_modified(found.date(), service.now());
     let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, policy };
     let mut answer = HttpResponse::build(status);
     headers::describe(&mut answer, protect_link(request, subject), cache_status(&opened));

@@ -53,7 +53,7 @@ pub(crate) async fn list(
     let query = query(params.into_inner())?;
     let page = service.list_blobs(&query)?;
     let base_url = base_url_of(&request, &service.settings);
-    let now = (service.wall)();
+    let now = service.now();
     let mut blobs: Vec<_> =
         page.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(&base_url, *blob, record, now)).collect();
     if is_counted {

@@ -249,7 +249,7 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
         return Err(Error::Invalid("bad-query", "`from_version` can only be used with PUT /blobs/{id}.".to_owned()));
     }
     refuse_partial(headers)?;
-    let expires = query.expires((service.wall)())?;
+    let expires = query.expires(service.now())?;
     let options = options(headers, copies)?;
     service.blobs.check_condition(target.blob, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
@@ -296,7 +296,7 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     let (headers, copies) = (request.headers(), upload.copies().await?);
     refuse_partial(headers)?;
     refuse_coding(headers)?;
-    let expires = query.expires((service.wall)())?;
+    let expires = query.expires(service.now())?;
     let options = options(headers, copies)?;
     service.blobs.check_condition(None, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
@@ -423,7 +423,7 @@ fn describe(
     written: &Written,
     query: &UploadQuery,
 ) -> Result<BlobResponse, Error> {
-    let mut described = BlobResponse::new(base_url, written.blob, written.version, written.payload.as_ref(), (service.wall)());
+    let mut described = BlobResponse::new(base_url, written.blob, written.version, written.payload.as_ref(), service.now());
     // The restored settings of a bucket have no payload either.
     described.deleted = false;
     described.copies = query.copies.map(|_| written.copies);

@@ -23,7 +23,7 @@ pub(crate) async fn versions(May(blob): MayRead<BlobId>, request: HttpRequest, s
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let winner = record.winner().ok_or(Error::UnknownBlob)?;
     let named = winner.content.payload().filter(|_| !service.is_foreign_object(blob));
-    let now = (service.wall)();
+    let now = service.now();
     let answer = Versions {
         id: blob.to_string(),
         url: link_of(&base_url_of(&request, &service.settings), blob, named),

@@ -62,9 +62,9 @@ pub(crate) async fn list_versions(
     service.buckets.find(&freshness, &name).await?;
     let query = KeyQuery { prefix, delimiter: "", after, limit: page_limit(*limit)? };
     let page = service.buckets.versions(&freshness, &name, query, after_version.as_deref().map(version_id).transpose()?).await?;
-    let describe = |(ListedObject { key, stamp, size, id, is_marker, .. }, latest)| {
+    let describe = |(ListedObject { key, date, size, id, is_marker, .. }, latest)| {
         let blob = service.buckets.version(&name, &key, id)?.filter(|_| !is_marker).map(|(blob, _)| blob.to_string());
-        Ok(ObjectVersionResponse { id: blob, key, version: id.to_string(), latest, size, created: written(stamp, (service.wall)()) })
+        Ok(ObjectVersionResponse { id: blob, key, version: id.to_string(), latest, size, created: written(date.time, service.now()) })
     };
     let versions = page.versions.into_iter().map(describe).collect::<Result<_, Error>>()?;
     let (next, next_version) = page.next.map(|(key, id)| (key, id.map(|id| id.to_string()))).unzip();
@@ -127,7 +127,7 @@ pub(crate) async fn restore_folder(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let bad = || Error::Invalid("bad-query", "`at` must be a time in the past, such as 2026-12-24T17:00:00Z.".to_owned());
-    let at = parse_rfc3339(&query.at).filter(|at| *at <= (service.wall)()).ok_or_else(bad)?;
+    let at = parse_rfc3339(&query.at).filter(|at| *at <= service.now()).ok_or_else(bad)?;
     let Reverted { restored, deleted, next } = service.revert(&auth::principal(&request), &name, (&query.prefix, &query.after), at).await?;
     Ok(HttpResponse::Ok().json(RestoreResponse { restored, deleted, next }))
 }

@@ -141,7 +141,7 @@ impl<'request> Site<'request> {
         loop {
             let is_site = name.preview.is_none() && !has_waited || service.has_releases(&name.bucket)?;
             let release = if is_site { service.release(&name.bucket, name.preview.as_deref()).await? } else { None };
-            let route = release.as_ref().map_or(Route::NotFound, |release| route_in(release, &path.key, (service.wall)()));
+            let route = release.as_ref().map_or(Route::NotFound, |release| route_in(release, &path.key, service.now()));
             if has_waited || matches!(route, Route::File(_)) {
                 let release = release.as_deref().ok_or_else(no_page)?;
                 let answer = match self.follow(release, path, &route).await {

@@ -75,8 +75,8 @@ pub(crate) async fn answer(
     // Some S3 clients mark a folder with an empty object of its name.
     let files = Vec::from_iter(page.objects.iter().filter(|object| object.key != path.key));
     let (mut tiles, mut rows) = (String::new(), String::from_iter(page.folders.iter().map(|folder| links.row(folder, ""))));
-    for ListedObject { key, size, stamp, .. } in &files {
-        let time = written(*stamp, (service.wall)());
+    for ListedObject { key, size, date, .. } in &files {
+        let time = written(date.time, service.now());
         match links.tile(key).filter(|_| has_gallery) {
             Some(tile) => tiles += &tile,
             None => rows += &links.row(key, &format!("{} · <time datetime=\"{time}\">{time:.10}</time>", Rounded(*size))),

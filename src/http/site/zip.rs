@@ -124,8 +124,8 @@ impl Archive {
         let read = self.service.read_live(blob).await.map_err(failed)?;
         // A public folder may have private objects.
         let read = read.filter(|(found, _)| self.service.authorize_version(&self.principal, found).is_ok());
-        let Some((written, payload, opened)) = read.map(|(found, opened)| (found.written(), found.payload, opened)) else { return Ok(()) };
-        let modified = UtcDateTime::from_unix((written.wall().min((self.service.wall)()).0 / 1000).cast_signed());
+        let Some((written, payload, opened)) = read.map(|(found, opened)| (found.date(), found.payload, opened)) else { return Ok(()) };
+        let modified = UtcDateTime::from_unix((written.min(self.service.now()).0 / 1000).cast_signed());
         let (entry, config) = zip.new_file(name).last_modified(modified).unix_permissions(0o100_644).start().map_err(io::Error::other)?;
         let (mut file, mut chunks) = (config.wrap(entry), pin!(opened.stream(0..payload.size)));
         while let Some(chunk) = chunks.try_next().await? {

@@ -140,7 +140,7 @@ impl Payload {
 }
 
 impl Version {
-    /// When its content was uploaded. A change of an object's tags or lock does not count.
+    /// The stamp with which its content was uploaded. A change of an object's tags or lock does not count.
     pub fn written(&self) -> Stamp {
         if let Content::DeleteMarker(marker) = &self.content {
             return marker.written;

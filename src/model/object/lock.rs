@@ -62,7 +62,7 @@ pub enum Period {
 /// What a client brings against a lock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clearance {
-    /// A time that the clocks of a majority of the voters have reached. With the default, no retention has ended.
+    /// The network's time ([`crate::NetworkTime::reached`]). With the default, no retention has ended.
     pub now: WallTime,
     /// Whether the client overrides governance mode.
     pub bypasses_governance: bool,

@@ -111,9 +111,6 @@ pub enum Barrier {
     List,
     /// A check that writes are possible. A majority of the voters must answer, where half of them suffice for a read.
     Quorum,
-    /// Like [`Self::Quorum`], but the reply is the earliest time on the clocks of that majority, in milliseconds since
-    /// 1970. So a minority of clocks that are ahead cannot end a retention or expire an object early.
-    Clock,
 }
 
 /// Why this node cannot order a write, or cannot tell what the latest state is.

@@ -106,10 +106,12 @@ impl<S: Store> Node<S> {
         let me = self.id();
         Ok(new_content(&self.records, key, &write.change, before)?.and_then(|content| {
             write.condition.judge(key.blob, before, &content)?;
-            let mut version = new_version(&mut self.clock, now, content, before, me)?;
+            let mut version = new_version(&mut self.clock, now, self.clocks.time(), content, before, me)?;
             if let Change::Restore(source) = write.change {
                 // The fields of later releases belong to the content.
+                let date = version.date();
                 version.more = before.version(source).map(|source| source.more.clone()).unwrap_or_default();
+                version.set_date(date);
             }
             self.credentials.iter().for_each(|credentials| credentials.sign_version(key.blob, &mut version));
             Ok(version)
@@ -179,6 +181,8 @@ impl<S: Store> Node<S> {
             bootstraps: self.contacts.registrations(),
             counters: self.counters,
             log: self.log_status(now),
+            time: self.network_time(),
+            wrong_clocks: self.wrong_clocks(),
             misbehaviour: self.misbehaviour.clone(),
         })
     }

@@ -76,7 +76,7 @@ impl<S: Store> Node<S> {
             Request::Partitions(_) => Answer::Partitions(self.partitions()),
             Request::Pin(asked) => return Ok(self.on_pin(now, from, call, asked, out)?.map(Err)),
             Request::Submit(submission) => Answer::Submitted(self.on_submission(now, from, submission, out)),
-            Request::Barrier(asked) => Answer::Barrier(self.on_last_vote(now, asked)),
+            Request::Barrier(asked) => Answer::Barrier(self.on_last_vote(asked)),
             Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => return Ok(Some(Err(BUSY))),
             Request::Freeze(freeze) => Answer::Frozen(Box::new(self.on_freeze(now, freeze, out)?)),
             Request::Sketches(sketches) => Answer::Sketches(sketches_of(&sketches, &self.records)?),
@@ -278,6 +278,7 @@ impl<S: Store> Node<S> {
                 self.with_writes(now, out, |writes, cx| writes.on_answer(cx, peer, asked, Some(answer)))
             }
             (Purpose::Freeze(peer), Answer::Frozen(frozen)) => self.on_frozen(peer, Some(*frozen)),
+            (Purpose::Time(peer), Answer::Barrier(vote)) => self.clocks.on_reading(peer, vote.time),
             (Purpose::Exchange(peer), Answer::Exchange(theirs)) => self.on_compared(now, peer, theirs, out),
             (Purpose::Sync(peer, SyncPurpose::Reconcile(step)), answer) => self.on_step(now, peer, &step, answer, out)?,
             (Purpose::Sync(peer, SyncPurpose::Snapshot(asked)), answer) => self.on_snapshot(now, peer, asked, answer, out)?,
@@ -372,6 +373,7 @@ impl<S: Store> Node<S> {
             }
             Purpose::Exchange(_)
             | Purpose::Members(..)
+            | Purpose::Time(_)
             | Purpose::Acks(_)
             | Purpose::Grants(_)
             | Purpose::Warning(_)
@@ -395,6 +397,8 @@ impl<S: Store> Node<S> {
             // These calls spread news about a member. If their failures counted, one suspicion that is told to all
             // would cause the next ones.
             Purpose::Sync(_, SyncPurpose::Rumors) | Purpose::Members(..) => false,
+            // All nodes ask the same few voters.
+            Purpose::Time(_) => false,
             Purpose::Placement(_, asked) => asked.detects_failures(),
             Purpose::Sync(_, SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) | SyncPurpose::Show)
             | Purpose::Log(..)
@@ -426,6 +430,7 @@ impl Purpose {
             | Self::Write(peer, _)
             | Self::CatchUp(peer, _)
             | Self::Freeze(peer)
+            | Self::Time(peer)
             | Self::Vouch(peer, _)
             | Self::Witness(peer)
             | Self::Callback(peer, _)

@@ -75,18 +75,22 @@ impl<S: Store> Node<S> {
         let log = self.log.head().filter(|_| ours.log != theirs.log);
         let (grants, layout) = (self.ledger_fingerprint(peer), members.and(self.placement.fingerprint()));
         let unreached = self.membership.is_silent(peer);
+        let time = Some(self.clocks.own());
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
             self.sync.close_session(&self.membership, peer);
             self.on_reconciled(peer);
-            return Compared { members, log, grants, layout, unreached, ..Compared::default() };
+            return Compared { members, log, grants, layout, unreached, time, ..Compared::default() };
         }
         let (sketch, cells) = self.with_sync(now, out, |sync, cx| sync.open_session(cx, peer, theirs.occupied)).unzip();
-        Compared { members, log, grants, layout, unreached, root: Some(ours.root), sketch, cells: cells.unwrap_or_default() }
+        Compared { members, log, grants, layout, unreached, time, root: Some(ours.root), sketch, cells: cells.unwrap_or_default() }
     }
 
     /// The answer to an exchange that this node opened.
     pub(super) fn on_compared(&mut self, now: Now, peer: NodeId, theirs: Compared, out: &mut Outbox) {
         self.sync.on_exchanged(peer);
+        if let Some(time) = theirs.time {
+            self.clocks.on_reading(peer, time);
+        }
         self.check_reachability(now, peer, theirs.unreached, out);
         self.compare_logs(now, peer, theirs.log, out);
         let Some(target) = self.membership.target(peer) else { return };

@@ -64,9 +64,11 @@ impl<S: Store> Node<S> {
 
     /// Runs one step of [`Writes`], and performs its effects.
     pub(super) fn with_writes<T>(&mut self, now: Now, out: &mut Outbox, step: impl FnOnce(&mut Writes, &mut Context<'_, S>) -> T) -> T {
+        let time = self.network_time();
         let Self { writes, membership: members, credentials, records, log, placement, transfers, clock, rng, counters, .. } = self;
         let credentials = credentials.as_ref();
-        let mut cx = Context { now, members, credentials, records, log, placement, transfers, clock, rng, counters, effects: Vec::new() };
+        let mut cx =
+            Context { now, time, members, credentials, records, log, placement, transfers, clock, rng, counters, effects: Vec::new() };
         let result = step(writes, &mut cx);
         for effect in cx.effects {
             match effect {
@@ -108,9 +110,9 @@ impl<S: Store> Node<S> {
         self.with_writes(now, out, |writes, cx| writes.on_read(cx, call, barrier));
     }
 
-    pub(super) fn on_last_vote(&self, now: Now, asked: LastVoteRequest) -> LastVote {
+    pub(super) fn on_last_vote(&self, asked: LastVoteRequest) -> LastVote {
         let is_ours = self.log.founding().is_some_and(|founding| founding.id == asked.log);
-        LastVote { slot: self.log.last_vote().filter(|_| is_ours), time: now.wall }
+        LastVote { slot: self.log.last_vote().filter(|_| is_ours), time: self.clocks.own() }
     }
 
     /// A peer asks for pins. Returns a refusal, or `None` if the answer goes out as an output of its own.

@@ -10,8 +10,8 @@ use crate::model::ids::NodeId;
 use crate::model::item::RecordKey;
 use crate::model::record::{MAX_BYTES, Record, version_size};
 use crate::model::stamp::{HybridClock, Stamp};
-use crate::model::time::Now;
-use crate::model::version::{Content, Version};
+use crate::model::time::{NetworkTime, Now};
+use crate::model::version::{Content, Date, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::records::Records;
@@ -51,6 +51,7 @@ pub(crate) fn new_content(
 pub(crate) fn new_version(
     hybrid_clock: &mut HybridClock,
     now: Now,
+    time: NetworkTime,
     content: Content,
     before: &Record,
     writer: NodeId,
@@ -73,7 +74,20 @@ pub(crate) fn new_version(
         // A change of a bucket's settings keeps those of later releases.
         version.more.clone_from(&changed.more);
     }
+    version.set_date(date_of(&version, before, now, time));
     if version_size(&version) + HEADROOM > MAX_BYTES { Err(Rejection::ClockTooLong) } else { Ok(version) }
+}
+
+/// The date of a new version. If it only changes the metadata of an object, it keeps the date of that object's upload.
+fn date_of(version: &Version, before: &Record, now: Now, time: NetworkTime) -> Date {
+    if let Some(written) = version.object().and_then(|object| object.written) {
+        return before.versions().iter().find(|held| held.written() == written).map_or(written.into(), Version::date);
+    }
+    let is_ahead = version.stamp.is_far_ahead(now.wall) && !is_planted(Bug::DatedByStamp);
+    Date {
+        time: if is_ahead { now.wall } else { version.stamp.wall() },
+        is_confirmed: time.reached(now).is_some() || is_planted(Bug::DateUnmarked),
+    }
 }
 
 #[cfg(test)]
@@ -88,7 +102,9 @@ mod tests {
         let mut first = write(&Record::default(), node(1), 1, bucket(1));
         first.more.insert("colour".into(), "green".into());
         let before = Record::from(vec![first]);
-        let kept = |content| new_version(&mut HybridClock::default(), Now::default(), content, &before, node(1)).unwrap().more.len();
+        let kept = |content| {
+            new_version(&mut HybridClock::default(), Now::default(), NetworkTime::Own, content, &before, node(1)).unwrap().more.len()
+        };
         assert_eq!([bucket(1), bucket(2), Content::Tombstone].map(kept), [1, 0, 0]);
     }
 }

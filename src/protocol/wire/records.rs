@@ -9,6 +9,7 @@ use crate::model::horizon::Horizon;
 use crate::model::item::{Item, KeyHash};
 use crate::model::sketch::{Cell, MAX_CELLS};
 use crate::model::summary::{PARTITIONS, Root};
+use crate::model::time::WallTime;
 
 /// The digest that opens an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +28,7 @@ pub struct Digest {
     pub occupied: bool,
 }
 
-/// What differs from a digest; empty if all is equal and the ledger is empty.
+/// What differs from a digest. It has only the time if all is equal and the ledger is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
     /// The answering node's fingerprint of the member list, if that list or the layout differs.
@@ -55,6 +56,9 @@ pub struct Compared {
     /// The latest call from the answering node to the asking one has failed, so that may need a relay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unreached: bool,
+    /// The time on the answering node's own clock. Earlier builds do not send it.
+    #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<WallTime>,
 }
 
 /// Asks for more cells of a sketch that the receiver keeps for the sender.

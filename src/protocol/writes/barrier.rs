@@ -22,7 +22,7 @@ use super::{Context, Effect, WritePurpose};
 use crate::calls::ClientCall;
 use crate::io::{Barrier, Outbox, Output, Reply, Unavailable};
 use crate::model::ids::NodeId;
-use crate::model::time::{Instant, WallTime};
+use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::wire::{LastVoteRequest, Request};
@@ -46,7 +46,6 @@ const SLOT_TIMEOUT: Duration = Duration::from_millis(100);
 struct Reader {
     call: ClientCall,
     until: Instant,
-    wants_time: bool,
 }
 
 #[derive(Debug)]
@@ -60,8 +59,6 @@ struct Round {
     /// The greatest slot so far, and the voter that named it.
     slot: (u64, Option<NodeId>),
     answered: BTreeSet<NodeId>,
-    /// The earliest time on the clocks of those voters.
-    time: WallTime,
     /// How often it has asked.
     tries: u32,
     /// When to ask further voters or, once enough have answered, for the slot.
@@ -123,7 +120,7 @@ impl Barriers {
     }
 
     pub(super) fn on_read(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, barrier: Barrier) {
-        let lane = usize::from(matches!(barrier, Barrier::Quorum | Barrier::Clock));
+        let lane = usize::from(barrier == Barrier::Quorum);
         if let Some(why) = cx.obstacle(needed(lane, cx)).or((self.readers >= MAX_READERS).then_some(Unavailable::Busy)) {
             cx.counters.barriers_failed += 1;
             return cx.output(reply(call, Err(why)));
@@ -131,7 +128,7 @@ impl Barriers {
         if is_planted(Bug::NoBarrier) {
             return cx.output(reply(call, Ok(cx.counters.early_versions)));
         }
-        let reader = Reader { call, until: cx.now.instant + TIMEOUT, wants_time: barrier == Barrier::Clock };
+        let reader = Reader { call, until: cx.now.instant + TIMEOUT };
         if barrier == Barrier::List {
             self.lists_until = reader.until;
         }
@@ -140,7 +137,7 @@ impl Barriers {
         asking.back_mut().filter(|_| is_planted(Bug::BarrierJoined)).map_or(waiting, |round| &mut round.readers).push_back(reader);
     }
 
-    pub(super) fn on_answer(&mut self, number: u64, (voter, asked): (NodeId, Instant), vote: Option<(u64, WallTime)>, now: Instant) {
+    pub(super) fn on_answer(&mut self, number: u64, (voter, asked): (NodeId, Instant), vote: Option<u64>, now: Instant) {
         self.round_trips.note(voter, asked, vote.is_some(), now);
         let Some(round) = self.lanes.iter_mut().flat_map(|lane| &mut lane.asking).find(|round| round.number == number) else {
             return;
@@ -199,7 +196,7 @@ impl Lane {
         let is_current = cx.log.is_complete() && !cx.log.is_superseded();
         while let Some(round) = self.applying.pop_front_if(|round| is_current && round.slot.0 <= cx.log.applied()) {
             for reader in round.readers {
-                cx.output(reply(reader.call, Ok(if reader.wants_time { round.time.0 } else { round.early_versions })));
+                cx.output(reply(reader.call, Ok(round.early_versions)));
             }
         }
         let Some(round) = self.applying.front_mut().filter(|round| round.ask_at <= cx.now.instant) else { return };
@@ -239,8 +236,8 @@ impl Lane {
         }
         let counts_itself = cx.log.voters().voters.contains(&cx.me()) || is_planted(Bug::LearnerCountsItself);
         if let Some(slot) = cx.log.last_vote().filter(|_| counts_itself) {
-            let (me, time) = (cx.me(), cx.now.wall);
-            self.asking.iter_mut().filter(|round| !round.answered.contains(&me)).for_each(|round| round.count(me, (slot, time)));
+            let me = cx.me();
+            self.asking.iter_mut().filter(|round| !round.answered.contains(&me)).for_each(|round| round.count(me, slot));
         }
         if let Some(answered) = self.asking.iter().position(|round| round.answered.len() >= needed) {
             let ended = self.asking.drain(..=answered).reduce(|earlier, later| later.serving(earlier));
@@ -259,17 +256,7 @@ impl Round {
     fn new(number: u64, readers: VecDeque<Reader>, cx: &Context<'_, impl Store>) -> Self {
         // This node's own slots include those of all earlier epochs.
         let (epoch, slot, early_versions) = (cx.log.voters().number, (cx.log.decided(), None), cx.counters.early_versions);
-        Self {
-            number,
-            readers,
-            epoch,
-            early_versions,
-            slot,
-            answered: BTreeSet::new(),
-            time: WallTime(u64::MAX),
-            tries: 0,
-            ask_at: cx.now.instant,
-        }
+        Self { number, readers, epoch, early_versions, slot, answered: BTreeSet::new(), tries: 0, ask_at: cx.now.instant }
     }
 
     /// Takes over the readers of an earlier round.
@@ -278,9 +265,7 @@ impl Round {
         Self { readers: earlier.readers, ..self }
     }
 
-    fn count(&mut self, voter: NodeId, (slot, time): (u64, WallTime)) {
-        self.time =
-            if is_planted(Bug::LatestClockTrusted) && !self.answered.is_empty() { self.time.max(time) } else { self.time.min(time) };
+    fn count(&mut self, voter: NodeId, slot: u64) {
         self.answered.insert(voter);
         self.slot = self.slot.max((slot, Some(voter)));
     }

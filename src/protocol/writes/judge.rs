@@ -8,6 +8,7 @@
 //! 2. It judges only requests of the slot's period or the one before. If the tail has an outcome of the request, it
 //!    repeats that. So no request takes effect twice.
 //! 3. Judging changes nothing here. If the slot is decided otherwise, the verdicts are void and nobody has seen them.
+//! 4. It judges nothing while it measures the network's time, which takes one round trip.
 
 mod versioning;
 
@@ -27,6 +28,7 @@ use crate::model::object::edit::Action;
 use crate::model::object::{archive, check_place};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
+use crate::model::time::NetworkTime;
 use crate::model::version::{Content, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -63,7 +65,7 @@ pub(super) fn next_slot(
 ) -> Result<Option<Outcomes>, StoreError> {
     unmerged.iter().for_each(|outcomes| queue.on_decided(outcomes));
     let unapplied = cx.log.decided() - cx.log.applied();
-    let is_held_back = cx.log.is_only_voter() && unapplied >= MAX_UNAPPLIED;
+    let is_held_back = cx.log.is_only_voter() && unapplied >= MAX_UNAPPLIED || matches!(cx.time, NetworkTime::Measuring(_));
     let Some(log) = cx.log_writer_id().filter(|_| !is_held_back) else { return Ok(None) };
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
@@ -129,6 +131,7 @@ impl Judge {
         let mut made = match self.versions(cx, request, &before) {
             Ok(made) => made,
             Err(Stop::Rejected(rejection)) => return Ok(Some(Verdict::Rejected(rejection))),
+            Err(Stop::NoTime) => return Ok(None),
             Err(Stop::Store(error)) => return Err(error),
         };
         for (blob, version) in &mut made {
@@ -225,7 +228,7 @@ impl Judge {
     }
 
     fn new_version(&self, cx: &mut Context<'_, impl Store>, content: Content, before: &Record) -> Result<Version, Rejection> {
-        let version = new_version(cx.clock, cx.now, content, before, self.log)?;
+        let version = new_version(cx.clock, cx.now, cx.time, content, before, self.log)?;
         // Other nodes would refuse every call that carries this slot.
         let horizon = Horizon::at(cx.now.wall);
         if !horizon.reaches(version.stamp) || cx.members.me().owner() != OwnerId::FOUNDER && !horizon.reaches_easily(version.stamp) {

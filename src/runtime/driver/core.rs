@@ -9,7 +9,7 @@ use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::io::{Fetch, Refusal, WriteError};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
-use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreError};
+use gossip_cdn_protocol::{self as protocol, Command, Event, Input, NetworkTime, Node, Now, Output, Reply, StoreError};
 use gossip_cdn_store::{Generation, Store};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -181,7 +181,7 @@ impl Core {
                 self.requests.insert(call, answer);
                 self.handle(Input::Request(call, request));
             }
-            Message::Look(look) => look(&self.node, self.clock.now()),
+            Message::Look(look) => look(&self.node, self.node.network_time().correct(self.clock.now())),
             Message::DiskDelay(reply) => _ = reply.send(self.persists.delay()),
         }
     }
@@ -207,7 +207,7 @@ impl Core {
     }
 
     fn publish(&self, outputs: &[Output]) {
-        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions } = &*self.outlets.published;
+        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, time } = &*self.outlets.published;
         is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         is_accepted.store(self.node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
         is_called.store(self.node.reachability().is_called(), Ordering::Relaxed);
@@ -217,6 +217,11 @@ impl Core {
         }
         needs_no_barrier.store(self.node.needs_no_barrier(), Ordering::SeqCst);
         early_versions.store(self.node.counters().early_versions, Ordering::SeqCst);
+        let known = time.read().map(|(known, _)| known);
+        if known != Some(self.node.network_time()) {
+            log_time(known.unwrap_or_default(), self.node.network_time());
+            *time.write() = Some((self.node.network_time(), self.clock));
+        }
     }
 
     fn perform(&mut self, output: Output) {
@@ -264,5 +269,19 @@ impl Core {
                 self.key_taken = true;
             }
         }
+    }
+}
+
+/// Logs the changes of the network's time that an operator should know of.
+fn log_time(before: NetworkTime, after: NetworkTime) {
+    match (before, after) {
+        (_, NetworkTime::Jumped) => {
+            tracing::warn!("the clock of the only voter has jumped; nothing expires and no retention ends for an hour")
+        }
+        (_, NetworkTime::Unknown) => {
+            tracing::info!("no majority of the voters is known to agree on the time; nothing expires, and no retention begins or ends");
+        }
+        (NetworkTime::Unknown, NetworkTime::Agreed(_)) => tracing::info!("a majority of the voters agrees on the time"),
+        (_, NetworkTime::Own | NetworkTime::Agreed(_) | NetworkTime::Measuring(_)) => {}
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{
     AdoptError, Barrier, CallError, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said, Say, SayError, Status,
@@ -19,7 +20,9 @@ use gossip_cdn_protocol::model::layout::{CopyCounts, LayoutChange, LayoutError, 
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
-use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reachability, Reply, StoreError, VersionId};
+use gossip_cdn_protocol::{
+    BlobId, Command, ContentHash, Member, NetworkTime, Node, NodeId, Now, Reachability, Reply, StoreError, VersionId, WallTime,
+};
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Feed;
 use gossip_cdn_store::{Generation, Log, Store};
@@ -97,6 +100,24 @@ impl Handle {
     /// Whether the core knows no other live member.
     pub fn is_alone(&self) -> bool {
         self.published.is_alone.load(Ordering::Relaxed)
+    }
+
+    /// What the core knows of the network's time, and what this node's own clocks show.
+    pub fn network_time(&self) -> (NetworkTime, Now) {
+        let (time, clock) = self.published.time.read().unwrap_or_else(|| (NetworkTime::Measuring(None), Clock::new()));
+        (time, clock.now())
+    }
+
+    /// The network's time or, without that, the time on this node's clock. Credentials and dates use it.
+    pub fn now(&self) -> WallTime {
+        let (time, own) = self.network_time();
+        time.correct(own).wall
+    }
+
+    /// The network's time; `None` if it is unknown. Only this time may end a lock or make something expire.
+    pub fn reached_time(&self) -> Option<WallTime> {
+        let (time, own) = self.network_time();
+        time.reached(own)
     }
 
     /// Whether the network accepts this node. If it does, this costs no message.

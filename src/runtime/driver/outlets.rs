@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_protocol::NetworkTime;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::relays::Routes;
@@ -32,6 +35,8 @@ pub(super) struct Published {
     pub(super) needs_no_barrier: AtomicBool,
     /// See [`super::Handle::early_versions`].
     pub(super) early_versions: AtomicU64,
+    /// The network's time, with the clock to whose instants it refers. `None` until the core's first input.
+    pub(super) time: RwLock<Option<(NetworkTime, Clock)>>,
 }
 
 /// How many changes of the log the core asked the disk for, and how many of them are durable or have

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_platform::clock::{self, Clock};
+use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, NodeCredentials};
 use gossip_cdn_protocol::{Member, NodeId, WallTime};
 use gossip_cdn_server::pool::subnet_of;
@@ -97,7 +97,7 @@ pub(super) async fn on_proof(request: HttpRequest, body: Payload, context: Data<
     let (Some(key), Some(me)) = (credentials.owner_key(), members.first()) else {
         return Ok(HttpResponse::Ok().json(Outcome::Referral(key_holders(&credentials, &members))));
     };
-    let (seed, until) = (clock::entropy().map_err(Problem::internal)?, WallTime(Clock::new().now().wall.0 + VALIDITY));
+    let (seed, until) = (clock::entropy().map_err(Problem::internal)?, WallTime(context.driver.now().0 + VALIDITY));
     let invitation = key.invite(seed, until, 1, vec![Entrance::new(me.id, me.address.clone())]);
     tracing::info!(target: AUDIT, client = from, "invited a node that has the root key");
     Ok(HttpResponse::Ok().json(Outcome::Invitation(invitation.to_string())))

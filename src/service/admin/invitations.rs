@@ -49,7 +49,7 @@ impl Service {
             let why = "This node has not found an address at which other nodes can reach it. Restart it with --advertise http://HOST:PORT.";
             return Err(Error::Conflict("no-address", why.to_owned()));
         }
-        let until = WallTime((self.wall)().0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)));
+        let until = WallTime(self.now().0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)));
         let seed = clock::entropy().map_err(Error::internal)?;
         let entrances = entrances_for_newcomers(&members);
         let invitation = match &request.guest {
@@ -98,7 +98,7 @@ impl Service {
     /// Records durably that the operator has saved the exported key.
     pub async fn confirm_owner_key_export(&self) -> Result<(), Error> {
         self.owner_key()?;
-        Ok(self.store.record_key_export((self.wall)()).await?)
+        Ok(self.store.record_key_export(self.now()).await?)
     }
 
     async fn expel(&self, key: &OwnerKey, member: &Member, scope: Scope) -> Result<(), Error> {

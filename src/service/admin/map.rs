@@ -27,7 +27,7 @@ impl Service {
                 report.version = None;
             }
         }
-        let now = (self.wall)();
+        let now = self.now();
         let nodes = members.iter().map(|member| node_view(member, said.get(&member.member.id), now)).collect();
         let exchanges = self.driver.exchanged().into_iter().map(|(from, to, at)| Exchange::new(from, to, before(now, at.elapsed())));
         Ok(Map { nodes, exchanges: exchanges.collect() })

@@ -77,7 +77,7 @@ impl Service {
         let voters = self.driver.status().await?.log.epoch.voters;
         let placement = self.driver.placement().await?;
         let overbooked = admission::overbooked(views.iter().map(|view| &view.member));
-        let now = (self.wall)();
+        let now = self.now();
         let describe = |MemberView { member, is_self, last_heard }: &MemberView| MemberResponse {
             id: member.id.to_string(),
             address: member.address.clone(),

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::io::{Counters, LogStatus, Status};
 use gossip_cdn_protocol::log::chain::Fork;
 use gossip_cdn_protocol::log::transaction::{Signal, Transaction};
-use gossip_cdn_protocol::{NodeId, StoreError, WallTime, wire};
+use gossip_cdn_protocol::{NetworkTime, NodeId, StoreError, WallTime, wire};
 use gossip_cdn_runtime::gossip::Strangers;
 use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_schema::status::{
     Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, JobState, Misbehaved, RefusalReason, ScrubResponse, Standing,
-    StatusResponse, TransactionResponse,
+    StatusResponse, TimeSource, TimeStatus, TransactionResponse,
 };
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::endpoints::Ready;
@@ -56,7 +56,7 @@ impl Service {
             incarnation: status.incarnation,
             may_write: surroundings.may_write,
             plain_keys: self.auth.plain_keys.get(),
-            lacks_certificate: surroundings.certificate_expiry.is_some_and(|expiry| expiry <= (self.wall)()),
+            lacks_certificate: surroundings.certificate_expiry.is_some_and(|expiry| expiry <= self.now()),
             signatures_verified: self.auth.signatures_verified.get(),
             uptime: self.uptime().as_secs(),
             records: status.root.count,
@@ -78,6 +78,7 @@ impl Service {
             history: history(&status.log, &self.store)?,
             counters: named(&status.counters).into_iter().chain([("commits".to_owned(), self.store.commits())]).collect(),
             transfers: transfer_counters(&self.store.traffic()).into_iter().map(|(name, _, value)| (name.to_owned(), value)).collect(),
+            time: time(status.time, &status.wrong_clocks),
             damage: damage(&self.store),
             scrub: surroundings.scrub,
             jobs: surroundings.jobs,
@@ -180,6 +181,17 @@ fn standing(service: &Service, status: &Status) -> Standing {
         // A node whose store fails must still report its status.
         owner_key_exported: service.store.key_export().ok().flatten().map(rfc3339),
     }
+}
+
+fn time(time: NetworkTime, wrong_clocks: &BTreeMap<NodeId, i64>) -> TimeStatus {
+    let source = match time {
+        NetworkTime::Own => TimeSource::Own,
+        NetworkTime::Jumped => TimeSource::Jumped,
+        NetworkTime::Agreed(_) => TimeSource::Network,
+        NetworkTime::Measuring(_) => TimeSource::Measuring,
+        NetworkTime::Unknown => TimeSource::Unknown,
+    };
+    TimeStatus { source, wrong_clocks: wrong_clocks.iter().map(|(id, seconds)| (id.to_string(), *seconds)).collect() }
 }
 
 fn damage(store: &Store) -> Damage {

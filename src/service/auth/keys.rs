@@ -77,6 +77,6 @@ impl Service {
         if !(1..=LONGEST).contains(&seconds) {
             return Err(Error::Invalid("bad-period", "The validity period must be between one second and ten years.".to_owned()));
         }
-        Ok(WallTime(((self.wall)().0.div_ceil(1000) + seconds) * 1000))
+        Ok(WallTime((self.now().0.div_ceil(1000) + seconds) * 1000))
     }
 }

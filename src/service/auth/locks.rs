@@ -57,7 +57,7 @@ impl Buckets {
     pub(crate) fn enforce_default_retention(&self, author: &Principal, object: &mut Arc<Object>) -> Result<(), Error> {
         let Some(own) = object.retention else { return Ok(()) };
         let Some(bucket) = self.bucket(&object.bucket)? else { return Ok(()) };
-        let now = (self.wall)();
+        let now = self.now();
         if author.check(Right::Lock, Resource::Object(self.owner, &object.bucket, &object.key)).is_ok() {
             check_length(&bucket.config, own, now)?;
         } else if default_retention(&bucket.config, now).is_some_and(|default| default.mode == own.mode && default.until > own.until) {

@@ -84,7 +84,7 @@ impl Service {
         let nonce = u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?);
         // A colon would end the id. No site can have such a name.
         let host = if host.contains([':', '/']) { "" } else { host };
-        let id = format!("session/{}/{}/{nonce:016x}/{host}/{parent}", until.0, (self.wall)().0);
+        let id = format!("session/{}/{}/{nonce:016x}/{host}/{parent}", until.0, self.now().0);
         Ok(SessionKey { secret: secret_of(&id, &known.secret), id, until })
     }
 
@@ -99,7 +99,7 @@ impl Service {
 
     /// The key of a session. One that has ended has none, so that it is of no use for guessing the parent's secret.
     pub(super) async fn find_session_key(&self, session: SessionId<'_>) -> Result<Result<KnownKey, Invalid>, Error> {
-        if (self.wall)() >= session.until {
+        if self.now() >= session.until {
             return Ok(Err(Invalid::Expired(session.until)));
         }
         let (ledger_id, until) = (session.ledger_id(), session.until);

@@ -25,7 +25,7 @@ impl Service {
         }
         let Some(retention) = object.retention else { return Ok(()) };
         let check = if self.authorize_locking(author, bucket, key).is_ok() { locks::check_length } else { locks::check_without_right };
-        Ok(check(&bucket.config, retention, (self.wall)())?)
+        Ok(check(&bucket.config, retention, self.now())?)
     }
 
     /// Checks that the author may write a live version of a blob again. An object keeps its ACL and its locks then.
@@ -58,7 +58,7 @@ impl Service {
                 }
                 Annotation::Retention(Some(retention)) => {
                     self.authorize_locking(author, bucket, key)?;
-                    Ok(locks::check_length(&bucket.config, *retention, (self.wall)())?)
+                    Ok(locks::check_length(&bucket.config, *retention, self.now())?)
                 }
                 Annotation::Retention(None) | Annotation::LegalHold(true) => self.authorize_locking(author, bucket, key),
                 Annotation::LegalHold(false) => {

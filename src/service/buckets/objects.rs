@@ -9,8 +9,9 @@ use futures_util::future::join;
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
+use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, Payload, Version};
+use gossip_cdn_protocol::{BlobId, NetworkTime, Payload, Version};
 use gossip_cdn_store::Generation;
 
 use super::Buckets;
@@ -97,6 +98,7 @@ impl Buckets {
         write: &Write,
         generation: Option<Generation>,
     ) -> Result<Written, Error> {
+        self.require_time(bucket, &write.change)?;
         for attempt in 0..WRITE_TRIES {
             // The log would repeat its rejection for the same name. Every node derives the same new names.
             let name = write.name.as_ref().map(|name| format!("{attempt} {name}"));
@@ -106,6 +108,25 @@ impl Buckets {
             }
         }
         Err(Error::Busy(1, "Other requests keep removing this bucket. Try again.".to_owned()))
+    }
+
+    /// Refuses a change that would begin a retention while the network's time is unknown.
+    fn require_time(&self, bucket: &str, change: &Change) -> Result<(), Error> {
+        if self.blobs.driver.network_time().0 != NetworkTime::Unknown {
+            return Ok(());
+        }
+        let has_default = self.bucket(bucket)?.and_then(|bucket| bucket.config.lock?.default_retention).is_some();
+        let begins_retention = match change {
+            Change::Put(payload) => has_default || payload.object().is_some_and(|object| object.retention.is_some()),
+            Change::Edit(edit) => match &edit.action {
+                Action::Revert(_) => has_default,
+                Action::Annotate { annotation, .. } => matches!(annotation, Annotation::Retention(Some(_))),
+                Action::Mark | Action::Destroy(_) => false,
+            },
+            Change::Configure(_) | Change::Delete | Change::Restore(_) => false,
+        };
+        let why = "No majority of the voters is known to agree on the time, so no retention can begin. Run `gossip-cdn doctor`.";
+        if begins_retention { Err(Error::Busy(5, why.to_owned())) } else { Ok(()) }
     }
 
     /// Writes the default settings of a bucket that has none, if it exists or may be created.

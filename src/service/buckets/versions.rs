@@ -115,10 +115,10 @@ impl Service {
         }
     }
 
-    /// The earliest time on the clocks of a majority of the voters. The store is up to date afterwards.
-    pub async fn agreed_time(&self) -> Result<WallTime, Error> {
-        let millis = self.driver.barrier(Barrier::Clock).await?;
-        Ok(if self.driver.needs_no_barrier() { (self.wall)() } else { WallTime(millis) })
+    /// The network's time, if it is known. Fails without a majority of the voters. The store is up to date afterwards.
+    pub async fn agreed_time(&self) -> Result<Option<WallTime>, Error> {
+        self.driver.barrier(Barrier::Quorum).await?;
+        Ok(self.driver.reached_time())
     }
 
     /// Edits the versions of a key. The caller has checked the right to delete or to replace it, and this checks the
@@ -137,7 +137,7 @@ impl Service {
         let mut clearance = Clearance::default();
         if matches!(action, Action::Destroy(_) | Action::Annotate { .. }) && bucket.config.lock.is_some() {
             let bypasses_governance = bypasses_governance && self.allows(author, Right::Admin, Resource::Bucket(&bucket.name));
-            clearance = Clearance { now: self.agreed_time().await?, bypasses_governance };
+            clearance = Clearance { now: self.agreed_time().await?.unwrap_or_default(), bypasses_governance };
             if bypasses_governance {
                 self.audit_bypass(author, &bucket.name, key, &action, clearance.now)?;
             }
@@ -206,7 +206,7 @@ impl Service {
     /// Returns what it has done; `None` if the key is as it was.
     async fn revert_key(&self, author: &Principal, (bucket, key): (&Bucket, &str), at: WallTime) -> Result<Option<Action>, Error> {
         let versions = self.buckets.versions_of(&bucket.name, key)?;
-        let then = versions.iter().find(|version| version.stamp.wall() <= at).filter(|version| !version.is_marker);
+        let then = versions.iter().find(|version| version.date.time <= at).filter(|version| !version.is_marker);
         let action = match (then, versions.first().filter(|version| !version.is_marker)) {
             (None, None) => return Ok(None),
             (None, Some(_)) => Action::Mark,

@@ -15,7 +15,7 @@ use gossip_cdn_protocol::model::item::{KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::MAX_COUNTED;
-use gossip_cdn_protocol::{BlobId, Payload, Record, Store as _, Version, VersionId, WallTime};
+use gossip_cdn_protocol::{BlobId, Payload, Record, Store as _, Version, VersionId};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::Store;
 
@@ -75,7 +75,6 @@ pub struct FileChecker {
     pub(crate) store: Store,
     pub(crate) driver: Handle,
     pub(crate) owner: OwnerId,
-    pub(crate) wall: fn() -> WallTime,
 }
 
 impl FileChecker {
@@ -154,7 +153,7 @@ impl FileChecker {
     async fn count(&self, files: &mut [CheckedFile]) -> Result<(), Error> {
         let named = |file: &CheckedFile| Missing { hash: file.payload.hash, size: file.payload.size, key: self.store.key(file.blob) };
         let counts = self.driver.count(&Vec::from_iter(files.iter().map(named))).await?;
-        let now = (self.wall)();
+        let now = self.driver.now();
         for (file, copies) in files.iter_mut().zip(counts.copies) {
             let is_new = Duration::from_millis(now.0.abs_diff(file.version.stamp.wall().0)) < COPYING;
             // A cached copy is not counted, but repair can start from it.

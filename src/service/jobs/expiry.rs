@@ -2,8 +2,9 @@
 //!
 //! 1. Every node keeps its own schedule, but only one live node of an owner deletes ([`Service::is_in_charge`]). The others
 //!    look again later, so one of them takes over.
-//! 2. The time comes from a majority of the voters ([`Service::agreed_time`]). Without one, nothing expires.
+//! 2. The time comes from a majority of the voters ([`Service::agreed_time`]). Without it, nothing expires.
 //! 3. Every delete is conditional on the version that was examined, and the coordinator enforces locks.
+//! 4. If the date of a version is unconfirmed, its periods count from when this node first examined it ([`Sighting`]).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Standing};
 use gossip_cdn_protocol::model::object::edit::{Action, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY};
 use gossip_cdn_protocol::{BlobId, Version, WallTime};
-use gossip_cdn_store::{KeyQuery, ListedObject, Subject};
+use gossip_cdn_store::{KeyQuery, ListedObject, Sighting, Subject};
 
 use crate::auth::Principal;
 use crate::buckets::versions::if_unchanged;
@@ -51,11 +52,13 @@ pub(crate) async fn run(service: &Service) {
 
 /// Examines one batch. Returns whether there was one.
 async fn step(service: &Service) -> Result<bool, Error> {
-    if service.store.due_tasks((service.wall)(), 1)?.is_empty() {
+    if service.store.due_tasks(service.now(), 1)?.is_empty() {
         return Ok(false);
     }
     service.settings.unconfirmed.check()?;
-    let sweep = Sweep { service, is_in_charge: service.is_in_charge("expiry").await?, now: service.agreed_time().await? };
+    let is_in_charge = service.is_in_charge("expiry").await?;
+    let Some(now) = service.agreed_time().await? else { return Ok(false) };
+    let sweep = Sweep { service, now, is_in_charge };
     let due = service.store.due_tasks(sweep.now, BATCH)?;
     let subjects: BTreeSet<_> = due.iter().filter_map(|task| task.subject.clone()).collect();
     let mut next = Vec::new();
@@ -76,15 +79,22 @@ impl Sweep<'_> {
     async fn examine(&self, subject: &Subject) -> Result<NextTasks, Error> {
         let (owner, bucket, key) = match subject {
             Subject::Blob(blob) => return Ok(Vec::from_iter(self.examine_blob(*blob).await?.map(|due| (due, subject.clone())))),
-            Subject::Key(owner, bucket, key) | Subject::KeysAfter(owner, bucket, key) => (*owner, bucket, key),
+            Subject::Key(owner, bucket, key) | Subject::KeysAfter(owner, bucket, key) | Subject::UndatedKey(owner, bucket, key, _) => {
+                (*owner, bucket, key)
+            }
         };
         let rules = self.service.buckets.bucket(bucket)?.map(|bucket| bucket.config.lifecycle);
         let Some(rules) = rules.filter(|rules| !rules.is_empty() && owner == self.service.buckets.owner) else { return Ok(vec![]) };
         let (keys, rest) =
-            if matches!(subject, Subject::Key(..)) { (vec![key.clone()], None) } else { self.keys_after(bucket, &rules, key)? };
-        let dues = join_all(keys.iter().map(|key| self.examine_key(bucket, &rules, key))).await;
-        let dues = dues.into_iter().map(|due| due.unwrap_or(Some(self.later())));
-        let next = dues.zip(keys).filter_map(|(due, key)| Some((due?, Subject::Key(owner, bucket.clone(), key))));
+            if matches!(subject, Subject::KeysAfter(..)) { self.keys_after(bucket, &rules, key)? } else { (vec![key.clone()], None) };
+        let earlier = if let Subject::UndatedKey(.., sighting) = subject { Some(*sighting) } else { None };
+        let examined = join_all(keys.iter().map(|key| self.examine_key(bucket, &rules, key, earlier))).await;
+        let next = examined.into_iter().zip(keys).filter_map(|(examined, key)| {
+            Some(match examined.unwrap_or(Some((self.later(), earlier)))? {
+                (due, Some(sighting)) => (due, Subject::UndatedKey(owner, bucket.clone(), key, sighting)),
+                (due, None) => (due, Subject::Key(owner, bucket.clone(), key)),
+            })
+        });
         Ok(next.chain(rest.map(|last| (self.now, Subject::KeysAfter(owner, bucket.clone(), last)))).collect())
     }
 
@@ -120,16 +130,25 @@ impl Sweep<'_> {
         Ok(None)
     }
 
-    /// Deletes the versions of a key that are due. Returns when to look again, apart from changes of the key.
-    async fn examine_key(&self, bucket: &str, rules: &Lifecycle, key: &str) -> Result<Option<WallTime>, Error> {
+    /// Deletes the versions of a key that are due. Returns when to look again, apart from changes of the key, and the
+    /// sighting to use then.
+    async fn examine_key(
+        &self,
+        bucket: &str,
+        rules: &Lifecycle,
+        key: &str,
+        earlier: Option<Sighting>,
+    ) -> Result<Option<(WallTime, Option<Sighting>)>, Error> {
         let (versions, mut next) = (self.service.buckets.versions_of(bucket, key)?, Vec::new());
+        let sighting = sighting_of(&versions, earlier, self.now);
+        let start = |listed| start_of(listed, sighting, self.now);
         self.service.blobs.counts.expiry_reads.inc_by(versions.len().max(1) as u64);
         // The oldest go first, so that the others keep the times at which they were replaced.
         for (place, listed) in versions.iter().enumerate().rev() {
             let standing = match place.checked_sub(1) {
-                Some(newer) => Standing::Noncurrent(versions[newer].stamp.wall(), newer),
-                None if !listed.is_marker => Standing::Current(listed.stamp.wall()),
-                None if versions.len() == 1 => Standing::LastMarker(listed.stamp.wall()),
+                Some(newer) => Standing::Noncurrent(start(&versions[newer]), newer),
+                None if !listed.is_marker => Standing::Current(start(listed)),
+                None if versions.len() == 1 => Standing::LastMarker(start(listed)),
                 None => continue,
             };
             let Some((blob, version)) = self.service.buckets.version(bucket, key, listed.id)? else { continue };
@@ -143,7 +162,7 @@ impl Sweep<'_> {
                 None => {}
             }
         }
-        Ok(next.into_iter().min())
+        Ok(next.into_iter().min().map(|due| (due, sighting)))
     }
 
     /// Deletes a current version, or destroys another one. Returns when to try again, if it is locked.
@@ -160,5 +179,47 @@ impl Sweep<'_> {
         }
         self.service.blobs.counts.expired.inc();
         Ok(None)
+    }
+}
+
+/// The sighting that counts for these versions of a key; `None` if all their dates are confirmed. An earlier one lasts
+/// while any of its versions does. Newer versions have tasks of their own, because each change schedules its key.
+fn sighting_of(versions: &[ListedObject], earlier: Option<Sighting>, now: WallTime) -> Option<Sighting> {
+    let undated = || versions.iter().filter(|version| !version.date.is_confirmed).map(|version| version.stamp);
+    let lasting = earlier.filter(|earlier| undated().any(|stamp| stamp <= earlier.newest));
+    lasting.or_else(|| Some(Sighting { newest: undated().max()?, time: WallTime(now.0.next_multiple_of(DAY)) }))
+}
+
+/// The time from which the periods of a version count.
+fn start_of(version: &ListedObject, sighting: Option<Sighting>, now: WallTime) -> WallTime {
+    if version.date.is_confirmed {
+        return version.date.time;
+    }
+    sighting.filter(|sighting| version.stamp <= sighting.newest).map_or(now, |sighting| sighting.time)
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+    use gossip_cdn_protocol::model::version::Date;
+    use gossip_cdn_protocol::{ContentHash, Stamp};
+
+    use super::*;
+
+    fn listed(stamp: u64, is_confirmed: bool) -> ListedObject {
+        let date = Date { time: WallTime(7), is_confirmed };
+        let (key, hash, id) = (String::new(), ContentHash([0; 32]), ObjectVersionId::Null);
+        ListedObject { key, stamp: Stamp(stamp), date, hash, size: 0, tag: None, id, is_marker: false }
+    }
+
+    #[test]
+    fn the_periods_of_an_unconfirmed_date_count_from_its_first_sighting() {
+        let (newer, undated, dated) = (listed(3, false), listed(2, false), listed(1, true));
+        assert_eq!(sighting_of(std::slice::from_ref(&dated), None, WallTime(DAY)), None);
+        let first = sighting_of(&[undated.clone(), dated.clone()], None, WallTime(10 * DAY + 5));
+        let later = WallTime(40 * DAY);
+        assert_eq!(sighting_of(&[newer.clone(), undated.clone()], first, later), first);
+        assert_eq!([&newer, &undated, &dated].map(|version| start_of(version, first, later).0), [40 * DAY, 11 * DAY, 7]);
+        assert_eq!(sighting_of(&[newer], first, later), Some(Sighting { newest: Stamp(3), time: later }));
     }
 }

@@ -28,6 +28,17 @@ pub enum Subject {
     Key(OwnerId, String, String),
     /// The keys of a bucket that its rules cover and that come after this one, by owner, bucket and key.
     KeysAfter(OwnerId, String, String),
+    /// Like [`Self::Key`], for a key that has versions with unconfirmed dates.
+    UndatedKey(OwnerId, String, String, Sighting),
+}
+
+/// When this node first examined the versions of a key that have unconfirmed dates. Their periods count from then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Sighting {
+    /// The stamp of the newest of these versions.
+    pub newest: Stamp,
+    /// The next midnight after that examination, in the network's time. So equal tasks of one day are one row.
+    pub time: WallTime,
 }
 
 /// A row of the schedule.

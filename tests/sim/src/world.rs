@@ -8,6 +8,7 @@
 //! [`World::split`]. `World::swarm` drives it randomly instead.
 
 mod buckets;
+mod clocks;
 mod disasters;
 mod events;
 mod firewalls;

@@ -334,3 +334,12 @@ fn no_acknowledged_or_locked_version_is_lost() {
         assert_eq!(world.failure(), None, "seed {seed}");
     }
 }
+
+#[cfg_attr(feature = "long", test)]
+fn one_wrong_clock_changes_no_date_and_no_retention() {
+    for seed in 1..=40 {
+        let mut world = World::calm(seed, false);
+        world.swarm_clocks();
+        assert_eq!(world.failure(), None, "seed {seed}");
+    }
+}

@@ -28,6 +28,8 @@ use crate::writes::Context;
 /// Why a request makes no version.
 pub(super) enum Stop {
     Rejected(Rejection),
+    /// A retention would begin, and the network's time is unknown. The requester tries again.
+    NoTime,
     Store(StoreError),
 }
 
@@ -110,12 +112,19 @@ impl<S: Store> Versions<'_, '_, S> {
         let has_id = self.config.keeps_versions();
         let mut version = self.write(key, payload.clone().map_or(Content::Tombstone, Content::Payload))?;
         let written = version.stamp;
+        let date = version.date();
         if let Content::Payload(payload) = &mut version.content
             && let Some(object) = payload.object_mut()
         {
             object.written = Some(written);
             object.has_id = has_id;
-            object.retention = object.retention.or_else(|| self.config.lock?.retention(self.cx.now.wall));
+            if let Some(default) = self.config.lock.and_then(|lock| lock.retention(self.cx.now.wall)).filter(|_| object.retention.is_none())
+            {
+                if !self.cx.time.may_begin_retention() && !is_planted(Bug::RetentionWithoutTime) {
+                    return Err(Stop::NoTime);
+                }
+                object.retention = Some(default);
+            }
         }
         self.made.insert(key, version);
 
@@ -133,7 +142,10 @@ impl<S: Store> Versions<'_, '_, S> {
         if payload.is_none() {
             let marker = DeleteMarker { bucket: self.bucket.to_owned(), key: self.key.to_owned(), written, has_id };
             let marker = Content::DeleteMarker(marker.into());
-            self.write(self.archive_of(&marker), marker)?;
+            let blob = self.archive_of(&marker);
+            let mut marker = self.write(blob, marker)?;
+            marker.set_date(date);
+            self.made.insert(blob, marker);
         }
         Ok(())
     }

@@ -123,14 +123,15 @@ impl World {
         let known = clients.versions.iter_mut().rev().filter(|version| version.key == key).take(newest).choose(&mut self.rng);
         let (wish, hash, is_locked) = match (self.rng.random_range(0..12), known) {
             (0..4, Some(version)) => {
-                let now = self.ask(host, Command::Barrier(Barrier::Clock)).and_then(|call| self.wait_for(|world| world.reply(call)));
-                let Some(Reply::Barrier(Ok(now))) = now else { return };
+                let passed = self.ask(host, Command::Barrier(Barrier::Quorum)).and_then(|call| self.wait_for(|world| world.reply(call)));
+                let Some(Reply::Barrier(Ok(_))) = passed else { return };
+                let now = self.time_at(host).and_then(|(time, own)| time.reached(own)).unwrap_or_default();
                 let action = match self.rng.random_range(0..4) {
                     0 => Action::Annotate { version: Some(version.id), annotation: Annotation::Retention(None) },
                     _ => Action::Destroy(version.id),
                 };
                 version.is_doomed |= !version.is_locked && matches!(action, Action::Destroy(_));
-                self.write(host, edit(key, action, Clearance { now: WallTime(now), bypasses_governance: true }));
+                self.write(host, edit(key, action, Clearance { now, bypasses_governance: true }));
                 return;
             }
             // A revert to a version that is being destroyed may find that a disk has dropped its bytes already.

@@ -1,0 +1,39 @@
+//! The checks of the members' clocks, as the node has measured them.
+
+use std::time::Duration;
+
+use gossip_cdn_schema::members::Members;
+use gossip_cdn_schema::status::{TimeSource, TimeStatus};
+
+use super::Finding;
+use crate::screen::printable;
+
+const CHECK: &str = "time";
+const REMEDY: &str = "synchronise the clocks of all nodes, for example with NTP";
+
+pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
+    let reference = if time.source == TimeSource::Network { "the network's time" } else { "this node's clock" };
+    let mut findings = Vec::new();
+    for (id, seconds) in &time.wrong_clocks {
+        let name = known.members.iter().find(|member| member.id == *id).map_or(id, |member| &member.address);
+        let distance = humantime::format_duration(Duration::from_secs(seconds.unsigned_abs()));
+        let direction = if *seconds > 0 { "ahead of" } else { "behind" };
+        findings.push(Finding::fault(CHECK, format!("the clock of {} is {distance} {direction} {reference}", printable(name)), REMEDY));
+    }
+    match time.source {
+        TimeSource::Network | TimeSource::Own | TimeSource::Measuring => {}
+        TimeSource::Jumped => findings.push(Finding::warning(
+            CHECK,
+            "the clock of the only voter has jumped, so nothing expires and no retention ends for an hour",
+            "check that its time is right; a restart of the nodes ends the pause",
+        )),
+        // Without a wrong clock, voters are missing, and other checks say so.
+        TimeSource::Unknown if findings.is_empty() => {}
+        TimeSource::Unknown => findings.push(Finding::fault(
+            CHECK,
+            "no majority of the voters agrees on the time, so nothing expires, and no retention begins or ends",
+            REMEDY,
+        )),
+    }
+    findings
+}
