@@ -178,6 +178,10 @@ bugs! {
     VersionNotArchived = "version-not-archived",
     /// A store releases the bytes of a replaced version before it has the archived record.
     ArchiveNotAwaited = "archive-not-awaited",
+    /// A write supersedes the losers of its key, without archiving them.
+    LoserSuperseded = "loser-superseded",
+    /// The locks of a loser do not count.
+    LoserLockDropped = "loser-lock-dropped",
     /// The coordinator ignores retentions and legal holds.
     LockIgnored = "lock-ignored",
     /// The latest clock among the voters gives the network's time.

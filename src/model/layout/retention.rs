@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{BlobId, ContentHash};
 use crate::item::{RecordKey, StateHash};
-use crate::object::{Object, archive};
+use crate::object::Object;
+use crate::object::archive::{self, ObjectVersionId};
 use crate::planted::{Bug, is_planted};
 use crate::record::Record;
 use crate::version::Version;
@@ -139,8 +140,10 @@ pub fn wait<E>(
     record_of: impl Fn(BlobId) -> Result<Option<Record>, E>,
     has_payload: impl Fn(ContentHash) -> Result<bool, E>,
 ) -> Result<Option<Wait>, E> {
+    let has_arrived = |archived| Ok(record_of(archived)?.is_some_and(|stored| has_caught_up(&stored, covered)));
     if let Some(archived) = archived_as(blob, covered, record)
-        && !record_of(archived)?.is_some_and(|stored| has_caught_up(&stored, covered))
+        && !has_arrived(archived)?
+        && !archived_as_loser(blob, covered).map_or(Ok(false), has_arrived)?
     {
         return Ok(Some(Wait::Archive(archived)));
     }
@@ -161,6 +164,13 @@ fn archived_as(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
     let since = winner.archived_since()?;
     let is_replaced = since <= covered.written() && winner.written() != covered.written() && !is_planted(Bug::ArchiveNotAwaited);
     is_replaced.then_some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
+}
+
+/// The GUID under which a null version is archived if it has lost a conflict; `None` for other versions. `blob` is any
+/// GUID of its owner. A store cannot tell whether a version has lost, so this record ends its wait for the null version.
+pub fn archived_as_loser(blob: BlobId, covered: &Version) -> Option<BlobId> {
+    let object = covered.object().filter(|object| object.version_id() == ObjectVersionId::Null)?;
+    Some(BlobId::of_archived(blob.owner()?, &object.bucket, &object.key, ObjectVersionId::Stamp(covered.written())))
 }
 
 /// Whether the payload of `covered`, which waits for an archived record, must go on waiting although that record has

@@ -161,6 +161,17 @@ impl BlobId {
     }
 }
 
+/// The first version that has lost to a concurrent write and is an object, or the delete of a key that has one.
+pub fn loser(record: &Record) -> Option<&Version> {
+    let (winner, others) = record.versions().split_first()?;
+    others.iter().find(|version| version.object().is_some() || version.archived_since().is_some() && winner.object().is_some())
+}
+
+/// Whether a record has a [`loser`], and was written while its bucket had versioning.
+pub fn needs_resolution(record: &Record) -> bool {
+    loser(record).is_some() && record.versions().iter().any(|version| version.archive.is_some())
+}
+
 /// The key of an archived record, and the stamp of the key's record when the archived one was written.
 pub fn key_of(archived: &Record) -> Option<(BlobId, Stamp)> {
     if let Some(ArchiveLink::Of { key, stamp }) = archived.winner()?.archive { Some((key, stamp)) } else { None }

@@ -41,6 +41,9 @@ pub enum Action {
         /// The field and its new value.
         annotation: Annotation,
     },
+    /// Waits until the coordinator has archived the losers ([`super::archive::loser`]) in the record of the key, or in
+    /// the archived record with that id. Then it fails with [`Rejection::NoSuchVersion`], because none is left.
+    Resolve(Option<ObjectVersionId>),
 }
 
 /// The fields of an object that can change after its upload.

@@ -122,6 +122,13 @@ impl Object {
     pub fn is_locked(&self, clearance: Clearance) -> bool {
         self.legal_hold == Some(true) || self.retention.is_some_and(|retention| retention.binds(clearance))
     }
+
+    /// Makes its locks at least as strict as those of `other`: the later end, the stricter mode, and any legal hold.
+    pub fn add_locks(&mut self, other: &Self) {
+        self.legal_hold = self.legal_hold.max(other.legal_hold);
+        let both = self.retention.into_iter().chain(other.retention);
+        self.retention = both.reduce(|one, other| Retention { mode: one.mode.max(other.mode), until: one.until.max(other.until) });
+    }
 }
 
 #[cfg(test)]

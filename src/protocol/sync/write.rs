@@ -62,7 +62,7 @@ pub(crate) fn new_version(
     }
     let floor =
         if is_planted(if writer.is_log() { Bug::StampOfClock } else { Bug::StampOfTheTime }) { Stamp::default() } else { clock.greatest() };
-    let stamp = hybrid_clock.stamp(now.wall, floor);
+    let stamp = hybrid_clock.stamp(now.wall, floor.max(least_stamp(writer, now)));
     if stamp >= Stamp::END {
         return Err(Rejection::StampsExhausted);
     }
@@ -76,6 +76,14 @@ pub(crate) fn new_version(
     }
     version.set_date(date_of(&version, before, now, time));
     if version_size(&version) + HEADROOM > MAX_BYTES { Err(Rejection::ClockTooLong) } else { Ok(version) }
+}
+
+/// The floor for the stamps of a writer. A stamp is also the id of an object's version, and both sides of a recovery
+/// may write one key in the same millisecond. So a recovered log starts its counter in a range of its own.
+fn least_stamp(writer: NodeId, now: Now) -> Stamp {
+    let range = 1 + u64::from(writer.0.as_bytes()[15]) % 63;
+    let is_recovered = writer.timeline().is_some_and(|timeline| timeline > 0);
+    if is_recovered { Stamp(Stamp::at(now.wall).0 + (range << 10)) } else { Stamp::default() }
 }
 
 /// The date of a new version. If it only changes the metadata of an object, it keeps the date of that object's upload.

@@ -9,17 +9,21 @@
 //!    repeats that. So no request takes effect twice.
 //! 3. Judging changes nothing here. If the slot is decided otherwise, the verdicts are void and nobody has seen them.
 //! 4. It judges nothing while it measures the network's time, which takes one round trip.
+//! 5. A request that meets a conflict in a bucket with versioning gives its turn to the resolution, and stays queued.
 
 mod versioning;
 
 use std::collections::BTreeMap;
+
+use rand::RngExt;
+use uuid::Uuid;
 
 use self::versioning::{Stop, Versions};
 use super::queue::{Queue, Queued};
 use super::{Context, may_write};
 use crate::log::ordered::{BATCH_BUDGET, MAX_BATCH};
 use crate::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
-use crate::model::bucket::BucketSettings;
+use crate::model::bucket::{BucketConfig, BucketSettings};
 use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
@@ -40,8 +44,8 @@ const MAX_UNAPPLIED: u64 = 2;
 
 /// A guest's request may hold up the others in one of this many slots.
 const GUESTS_TURN: u64 = 8;
-/// Most outcomes of one request: for its key, for the version that it replaces, and for two other archived objects.
-const MAX_OUTCOMES: usize = 4;
+/// Most outcomes of one request's turn: for its key, for the version that it replaces, and for three other archived objects.
+const MAX_OUTCOMES: usize = 5;
 
 /// The state of the blobs as of the next outcome.
 struct Judge {
@@ -52,8 +56,13 @@ struct Judge {
     /// The settings that were read last from the records. The requests of a slot usually go to one bucket.
     settings: Option<(BlobId, Record)>,
     is_majority_full: bool,
-    /// The outcomes for the archived objects that the last request has changed.
-    archived: Vec<Outcome>,
+}
+
+/// The versions that a request's turn has made, unsigned, by their blobs.
+struct Made {
+    versions: BTreeMap<BlobId, Version>,
+    /// Whether they only resolve a conflict, so that the request itself is still to be judged.
+    is_resolution: bool,
 }
 
 /// The outcomes of the next slot; `None` if there is nothing to propose now.
@@ -69,7 +78,7 @@ pub(super) fn next_slot(
     let Some(log) = cx.log_writer_id().filter(|_| !is_held_back) else { return Ok(None) };
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
-    let mut judge = Judge { log, unmerged, settings: None, is_majority_full, archived: vec![] };
+    let mut judge = Judge { log, unmerged, settings: None, is_majority_full };
     let mut slot = Outcomes { period: cx.log.tail().next_period(cx.now.instant), list: vec![] };
     let (mut bytes, mut void) = (0, Vec::new());
     for queued in queue.iter() {
@@ -83,12 +92,9 @@ pub(super) fn next_slot(
         if must_wait || slot.list.len() + MAX_OUTCOMES > MAX_BATCH || bytes >= BATCH_BUDGET {
             break;
         }
-        let Some(verdict) = judge.verdict(cx, queued, slot.period)? else {
-            void.push(request.id);
-            continue;
-        };
-        let outcome = Outcome { request: request.id, requester: request.requester, verdict };
-        for outcome in judge.archived.drain(..).chain([outcome]) {
+        let outcomes = judge.outcomes(cx, queued, slot.period)?;
+        void.extend(outcomes.is_empty().then_some(request.id));
+        for outcome in outcomes {
             bytes += outcome.weight();
             slot.list.push(outcome);
         }
@@ -108,63 +114,60 @@ impl Judge {
             && (self.unmerged.contains_key(&blob) || cx.records.is_pending(cx.records.key(blob)))
     }
 
-    /// The verdict on a request in a slot of that period; `None` if this node must not judge it.
-    fn verdict(&mut self, cx: &mut Context<'_, impl Store>, queued: &Queued, period: u64) -> Result<Option<Verdict>, StoreError> {
+    /// The outcomes of a request's turn in a slot of that period; none if this node must not judge it.
+    fn outcomes(&mut self, cx: &mut Context<'_, impl Store>, queued: &Queued, period: u64) -> Result<Vec<Outcome>, StoreError> {
         let request = &queued.request;
+        let only = |verdict| vec![Outcome { request: request.id, requester: request.requester, verdict }];
         let is_timely = (period.saturating_sub(1)..=period).contains(&request.period) || is_planted(Bug::NoExpiry);
         let is_provable = may_write(cx.members.me(), request.id.blob) || request.seal.is_some() || request.edit.is_some();
         if !is_timely || !is_provable || queued.is_bare && !cx.log.is_only_voter() {
-            return Ok(None);
+            return Ok(vec![]);
         }
         if let Some(decided) = cx.log.tail().answer_to(request.id, request.period) {
-            return Ok(Some(decided.verdict.clone()));
+            return Ok(only(decided.verdict.clone()));
         }
         let before = self.latest(request, request.id.blob, cx.records.record(cx.records.key(request.id.blob))?);
         if before.versions().iter().any(|version| version.writer.succeeds(self.log)) && !is_planted(Bug::TimelineUnfenced) {
             // The network was recovered, and this node is about to hear of it.
-            return Ok(None);
+            return Ok(vec![]);
         }
         if request.seal.is_some_and(|seal| before.versions().iter().any(|held| seal.is_older_than(self.log, held))) {
             // Other nodes would take the version for a replay.
-            return Ok(None);
+            return Ok(vec![]);
         }
-        let mut made = match self.versions(cx, request, &before) {
-            Ok(made) => made,
-            Err(Stop::Rejected(rejection)) => return Ok(Some(Verdict::Rejected(rejection))),
-            Err(Stop::NoTime) => return Ok(None),
-            Err(Stop::Store(error)) => return Err(error),
-        };
-        for (blob, version) in &mut made {
+        match self.versions(cx, request, &before) {
+            Ok(made) => Ok(self.sign(cx, request, made, before.is_live())),
+            Err(Stop::Rejected(rejection)) => Ok(only(Verdict::Rejected(rejection))),
+            Err(Stop::NoTime | Stop::Conflict(_)) => Ok(vec![]),
+            Err(Stop::Store(error)) => Err(error),
+        }
+    }
+
+    /// Signs new versions, and returns their outcomes. The one that answers the request is the last.
+    fn sign(&mut self, cx: &mut Context<'_, impl Store>, request: &WriteRequest, made: Made, replaced: bool) -> Vec<Outcome> {
+        let Made { mut versions, is_resolution } = made;
+        for (blob, version) in &mut versions {
             cx.credentials.iter().for_each(|credentials| credentials.sign_version(*blob, version));
             self.unmerged.extend((!is_planted(Bug::BatchUnseen)).then(|| (*blob, version.clone())));
         }
-        let own = made.remove(&request.id.blob);
-        let replaced = before.is_live();
+        let name = if is_resolution { Uuid::from_bytes(cx.rng.random()) } else { request.id.name };
+        let outcome = |blob, verdict| Outcome { request: RequestId { blob, name }, requester: request.requester, verdict };
         let written = |version| Verdict::Written { version: Box::new(version), replaced };
-        let verdict = own.map(written).or_else(|| Some(Verdict::Repeated { version: made.values().next()?.id(), replaced }));
-        let outcome = |(blob, version)| Outcome {
-            request: RequestId { blob, ..request.id },
-            requester: request.requester,
-            verdict: written(version),
-        };
-        self.archived.extend(made.into_iter().map(outcome));
-        Ok(verdict)
+        let own = versions.remove(&request.id.blob).map(written);
+        let own = own.or_else(|| Some(Verdict::Repeated { version: versions.values().next()?.id(), replaced }));
+        let archived = versions.into_iter().map(|(blob, version)| outcome(blob, written(version)));
+        archived.chain(own.map(|verdict| outcome(request.id.blob, verdict))).collect()
     }
 
-    /// The versions that a request makes, unsigned, by their blobs.
-    fn versions(
-        &mut self,
-        cx: &mut Context<'_, impl Store>,
-        request: &WriteRequest,
-        before: &Record,
-    ) -> Result<BTreeMap<BlobId, Version>, Stop> {
+    /// The versions that a request's turn makes.
+    fn versions(&mut self, cx: &mut Context<'_, impl Store>, request: &WriteRequest, before: &Record) -> Result<Made, Stop> {
         self.check_bucket(cx, request)??;
         let blob = request.id.blob;
         if archive::key_of(before).is_some() || request.content.is_archived() {
             return Err(Rejection::Archived.into());
         }
-        // A delete by GUID names no bucket, but the version that it replaces does.
-        let named = request.content.place().or_else(|| before.winner()?.content.place());
+        // A delete by GUID names no bucket, but the versions that it replaces do.
+        let named = request.content.place().or_else(|| before.place());
         let named =
             request.edit.as_ref().map(|edit| (edit.bucket.as_str(), edit.key.as_str())).or(named).filter(|(_, key)| !key.is_empty());
         if let Some(((bucket, key), owner)) = named.zip(blob.owner()) {
@@ -176,7 +179,7 @@ impl Judge {
                 } else if !may_write(cx.members.me(), blob) {
                     return Err(Rejection::GuestCoordinates.into());
                 }
-                return Versions { judge: self, cx, request, owner, bucket, key, config, before, made: BTreeMap::new() }.judge();
+                return self.judge_key(cx, request, (owner, bucket, key), &config, before);
             }
         } else if request.edit.is_some() {
             return Err(Rejection::Unknown.into());
@@ -185,7 +188,33 @@ impl Judge {
         versioning::check_replaceable(request, before)?;
         let mut version = self.new_version(cx, request.content.clone(), before)?;
         version.seal = request.seal.filter(|_| cx.credentials.is_some()).map(Box::new);
-        Ok([(blob, version)].into())
+        Ok(Made { versions: [(blob, version)].into(), is_resolution: false })
+    }
+
+    /// Judges a request for the versions of a key, or resolves the conflict that is in its way.
+    fn judge_key(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        request: &WriteRequest,
+        (owner, bucket, key): (OwnerId, &str, &str),
+        config: &BucketConfig,
+        before: &Record,
+    ) -> Result<Made, Stop> {
+        let mut conflicts = Vec::new();
+        loop {
+            let before = before.clone();
+            let versions =
+                Versions { judge: self, cx, request, owner, bucket, key, config, before, resolving: None, made: BTreeMap::new() };
+            let made = match conflicts.last() {
+                Some(blob) => versions.resolve(*blob),
+                None => versions.judge(),
+            };
+            match made {
+                // A resolution writes an archived record, which may have a conflict of its own.
+                Err(Stop::Conflict(blob)) if !conflicts.contains(&blob) => conflicts.push(blob),
+                made => return Ok(Made { versions: made?, is_resolution: !conflicts.is_empty() }),
+            }
+        }
     }
 
     /// Adds to the record of a blob the versions that the request brings and those of earlier outcomes.

@@ -121,7 +121,7 @@ impl Buckets {
             Change::Edit(edit) => match &edit.action {
                 Action::Revert(_) => has_default,
                 Action::Annotate { annotation, .. } => matches!(annotation, Annotation::Retention(Some(_))),
-                Action::Mark | Action::Destroy(_) => false,
+                Action::Mark | Action::Destroy(_) | Action::Resolve(_) => false,
             },
             Change::Configure(_) | Change::Delete | Change::Restore(_) => false,
         };

@@ -151,7 +151,7 @@ impl Service {
         let (id, edit) = match action {
             Action::Destroy(id) => (Some(*id), "remove the version"),
             Action::Annotate { version, annotation: Annotation::Retention(_) } => (*version, "change the retention"),
-            Action::Annotate { .. } | Action::Mark | Action::Revert(_) => return Ok(()),
+            Action::Annotate { .. } | Action::Mark | Action::Revert(_) | Action::Resolve(_) => return Ok(()),
         };
         let payload = match id {
             Some(id) => self.buckets.version(bucket, object, id)?.and_then(|(_, version)| version.content.payload().cloned()),

@@ -5,18 +5,21 @@
 //! 2. The time comes from a majority of the voters ([`Service::agreed_time`]). Without it, nothing expires.
 //! 3. Every delete is conditional on the version that was examined, and the coordinator enforces locks.
 //! 4. If the date of a version is unconfirmed, its periods count from when this node first examined it ([`Sighting`]).
+//! 5. The schedule also names records with a losing version. The job asks the coordinator to archive it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Standing};
+use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::object::edit::{Action, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY};
 use gossip_cdn_protocol::{BlobId, Version, WallTime};
 use gossip_cdn_store::{KeyQuery, ListedObject, Sighting, Subject};
 
 use crate::auth::Principal;
+use crate::blobs::WriteOptions;
 use crate::buckets::versions::if_unchanged;
 use crate::{Error, Service};
 
@@ -79,6 +82,7 @@ impl Sweep<'_> {
     async fn examine(&self, subject: &Subject) -> Result<NextTasks, Error> {
         let (owner, bucket, key) = match subject {
             Subject::Blob(blob) => return Ok(Vec::from_iter(self.examine_blob(*blob).await?.map(|due| (due, subject.clone())))),
+            Subject::Conflict(blob) => return Ok(Vec::from_iter(self.resolve(*blob).await?.map(|due| (due, subject.clone())))),
             Subject::Key(owner, bucket, key) | Subject::KeysAfter(owner, bucket, key) | Subject::UndatedKey(owner, bucket, key, _) => {
                 (*owner, bucket, key)
             }
@@ -111,6 +115,24 @@ impl Sweep<'_> {
             }
         }
         Ok((vec![], None))
+    }
+
+    /// Has the losing versions of a record archived. Returns when to look again.
+    async fn resolve(&self, blob: BlobId) -> Result<Option<WallTime>, Error> {
+        let buckets = &self.service.buckets;
+        let record = self.service.store.blob(blob)?.unwrap_or_default();
+        let is_due = archive::needs_resolution(&record) && blob.owner() == Some(buckets.owner);
+        let Some(object) = record.versions().iter().find_map(Version::object).filter(|_| is_due) else { return Ok(None) };
+        if self.is_in_charge {
+            let action = Action::Resolve(object.is_archived.then(|| object.version_id()));
+            let edit = Edit { bucket: object.bucket.clone(), key: object.key.clone(), action, clearance: Clearance::default() };
+            match buckets.submit(&Principal::Admin, edit, &WriteOptions::default()).await {
+                Ok(_) | Err(Error::UnknownVersion) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        // The coordinator may not have had the loser yet.
+        Ok(Some(self.later()))
     }
 
     /// Deletes a blob if all its live versions have expired. Returns when to look again.

@@ -5,10 +5,12 @@
 //! ```
 //!
 //! 1. A commit that changes a key in a bucket with lifecycle rules schedules that key at once. So does a change of the
-//!    rules for the whole bucket. A blob with a time of expiry is scheduled for that time.
+//!    rules for the whole bucket. A blob with a time of expiry is scheduled for that time. A record with a
+//!    conflict that the coordinator must resolve is scheduled at once.
 //! 2. The store knows no rule. Whoever examines a subject schedules it again, for the time that the rules give.
 //! 3. A row is only a hint. It may outlive its reason, and is then dropped when it is examined.
 
+use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record, Stamp, StoreError, WallTime};
 use redb::Error;
@@ -19,11 +21,13 @@ use crate::view::Changes;
 use crate::writer::queue::Request;
 use crate::{Store, reading, tables};
 
-/// What may expire.
+/// What may expire, or need other work.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Subject {
     /// A blob outside buckets.
     Blob(BlobId),
+    /// A record that has a losing version to archive.
+    Conflict(BlobId),
     /// The versions of a key, by owner, bucket and key.
     Key(OwnerId, String, String),
     /// The keys of a bucket that its rules cover and that come after this one, by owner, bucket and key.
@@ -74,6 +78,9 @@ fn row(due: WallTime, change: Stamp, subject: &Subject) -> Result<Vec<u8>, Error
 /// the change, so that the end of an examination that began earlier does not remove it.
 pub(crate) fn note(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new: &Record) -> Result<(), Error> {
     let Some(winner) = new.winner() else { return Ok(()) };
+    if archive::needs_resolution(new) {
+        rows.insert(tables::SCHEDULE, row(WallTime(0), new.join().greatest(), &Subject::Conflict(blob))?.as_slice(), ());
+    }
     let before = old.and_then(Record::winner).map(|before| &before.content);
     let place = winner.content.place().or_else(|| before?.place());
     let (due, subject) = match (winner.expires(), place.zip(blob.owner())) {

@@ -208,6 +208,13 @@ impl<'pins> Batch<'pins> {
                 self.release_one(&key, archive_token(blob), hash)?;
             }
         }
+        let Some((owner, (bucket, name))) = blob.owner().zip(archived.place()) else { return Ok(()) };
+        let null = archive_token(BlobId::of_archived(owner, bucket, name, ObjectVersionId::Null));
+        for hash in self.waiting(&key, null)? {
+            if self.retained_version(&key, hash)?.is_some_and(|covered| retention::archived_as_loser(blob, &covered) == Some(blob)) {
+                self.release_one(&key, null, hash)?;
+            }
+        }
         Ok(())
     }
 
@@ -655,6 +662,28 @@ mod tests {
             let link = ArchiveLink::Of { key, stamp: state.versions()[0].stamp };
             archived = linked(write(&archived, 1, 7, Content::Tombstone), link);
             fixture.persist(&[(null, &archived)]).await;
+            fixture.drain().await;
+            assert_eq!(fixture.bytes(ContentHash::of(b"old")).is_some(), is_kept);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_bytes_of_a_losing_null_version_wait_only_until_it_is_archived_under_its_stamp() {
+        let fixture = Fixture::new();
+        let key = BlobId::of_key(OwnerId::FOUNDER, "app", "key");
+        let own = BlobId::of_archived(OwnerId::FOUNDER, "app", "key", ObjectVersionId::Stamp(Stamp(5)));
+        let linked = |record: Record, link| Record::from(vec![Version { archive: Some(link), ..record.versions()[0].clone() }]);
+        let old = |object: Object| Content::Payload(Payload { kind: object.into(), ..content(b"old", None).payload().unwrap().clone() });
+        let loser = write(&Record::default(), 1, 5, old(Object { written: Some(Stamp(5)), ..Object::new("app", "key") }));
+        let stored = fixture.upload(b"old").await;
+        fixture.persist(&[(key, &loser)]).await;
+        drop(stored);
+        fixture.persist(&[(key, &linked(write(&loser, 1, 7, Content::Tombstone), ArchiveLink::Since(Stamp::default())))]).await;
+        let link = ArchiveLink::Of { key, stamp: Stamp(u64::MAX >> 8) };
+        let object = Object { has_id: true, is_archived: true, written: Some(Stamp(5)), ..Object::new("app", "key") };
+        let archived = linked(write(&Record::default(), 1, 8, old(object)), link);
+        for (state, is_kept) in [(&archived, true), (&linked(write(&archived, 1, 9, Content::Tombstone), link), false)] {
+            fixture.persist(&[(own, state)]).await;
             fixture.drain().await;
             assert_eq!(fixture.bytes(ContentHash::of(b"old")).is_some(), is_kept);
         }

@@ -31,7 +31,7 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 21] = [
+pub const TRAPS: [Trap; 23] = [
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
     Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
     Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
@@ -48,6 +48,8 @@ pub const TRAPS: [Trap; 21] = [
     Trap { plant: Plant::Core(Bug::VersionNotArchived), script: World::swarm_versions },
     Trap { plant: Plant::Core(Bug::ArchiveNotAwaited), script: World::swarm_versions },
     Trap { plant: Plant::Core(Bug::LockIgnored), script: World::swarm_versions },
+    Trap { plant: Plant::Core(Bug::LoserSuperseded), script: World::swarm_conflicts },
+    Trap { plant: Plant::Core(Bug::LoserLockDropped), script: World::hold_on_the_losing_side },
     Trap { plant: Plant::Core(Bug::LatestClockTrusted), script: World::swarm_clocks },
     Trap { plant: Plant::Core(Bug::OwnClockTrusted), script: World::swarm_clocks },
     Trap { plant: Plant::Core(Bug::DatedByStamp), script: World::swarm_clocks },

@@ -336,6 +336,15 @@ fn no_acknowledged_or_locked_version_is_lost() {
 }
 
 #[cfg_attr(feature = "long", test)]
+fn no_version_and_no_lock_is_lost_when_both_sides_of_a_recovery_meet() {
+    for seed in 1..=40 {
+        let mut world = World::calm(seed, false);
+        world.swarm_conflicts();
+        assert_eq!(world.failure(), None, "seed {seed}");
+    }
+}
+
+#[cfg_attr(feature = "long", test)]
 fn one_wrong_clock_changes_no_date_and_no_retention() {
     for seed in 1..=40 {
         let mut world = World::calm(seed, false);

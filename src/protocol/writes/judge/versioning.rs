@@ -1,10 +1,13 @@
-//! Judges edits, and the writes into buckets with versioning. One request may change the record of its key and up to
-//! two archived records ([`crate::model::object::archive`]).
+//! Judges edits, and the writes into buckets with versioning. One request may change the record of its key and some
+//! archived records ([`crate::model::object::archive`]).
 //!
 //! 1. A current version is archived when it is replaced. Only the null version of a suspended bucket is destroyed
 //!    instead.
 //! 2. A locked version is never destroyed.
-//! 3. When the latest version or marker is destroyed, the next one becomes current.
+//! 3. When the latest version or marker is destroyed, the next one becomes current. It stays in the archive too.
+//!    An annotation changes both records, and a lock in either of them counts.
+
+mod conflicts;
 
 use std::collections::BTreeMap;
 
@@ -30,6 +33,8 @@ pub(super) enum Stop {
     Rejected(Rejection),
     /// A retention would begin, and the network's time is unknown. The requester tries again.
     NoTime,
+    /// The record with that GUID has a conflict that must be resolved first.
+    Conflict(BlobId),
     Store(StoreError),
 }
 
@@ -54,9 +59,11 @@ pub(super) struct Versions<'a, 'cx, S> {
     pub(super) bucket: &'a str,
     pub(super) key: &'a str,
     /// The settings of the bucket.
-    pub(super) config: BucketConfig,
+    pub(super) config: &'a BucketConfig,
     /// The record of the key before the request.
-    pub(super) before: &'a Record,
+    pub(super) before: Record,
+    /// The record whose conflict is being resolved, and the two of its versions that the resolution supersedes.
+    pub(super) resolving: Option<(BlobId, Record)>,
     /// The new versions, unsigned.
     pub(super) made: BTreeMap<BlobId, Version>,
 }
@@ -67,13 +74,18 @@ impl<S: Store> Versions<'_, '_, S> {
         let request = self.request;
         match request.edit.as_deref() {
             None => {
-                request.condition.judge(request.id.blob, self.before, &request.content)?;
+                request.condition.judge(request.id.blob, &self.before, &request.content)?;
                 self.add(request.content.payload().cloned())?;
             }
             Some(edit) => self.edit(edit)?,
         }
-        let key = request.id.blob;
-        let stamp = self.made.get(&key).or(self.before.winner()).map(|version| version.stamp).unwrap_or_default();
+        self.finish()
+    }
+
+    /// Links the archived versions to their key.
+    fn finish(mut self) -> Result<BTreeMap<BlobId, Version>, Stop> {
+        let key = self.request.id.blob;
+        let stamp = self.made.get(&key).map_or_else(|| self.before.join().greatest(), |version| version.stamp);
         for (blob, version) in &mut self.made {
             version.content.fits(*blob).map_err(|_| Rejection::MetadataTooLarge)?;
             if *blob != key {
@@ -87,9 +99,9 @@ impl<S: Store> Versions<'_, '_, S> {
         let check = |record: &Record| self.request.condition.check(record, &Content::Tombstone);
         match edit.action {
             Action::Mark | Action::Revert(_) if self.config.versioning.is_none() => Err(Rejection::NoSuchVersion.into()),
-            Action::Mark => check(self.before).map_err(Stop::from).and_then(|()| self.add(None)),
+            Action::Mark => check(&self.before).map_err(Stop::from).and_then(|()| self.add(None)),
             Action::Revert(id) => {
-                check(self.before)?;
+                check(&self.before)?;
                 let (_, source) = self.find(Some(id))?;
                 self.add(Some(source.content.payload().ok_or(Rejection::NoSuchVersion)?.as_new_version()))
             }
@@ -101,7 +113,17 @@ impl<S: Store> Versions<'_, '_, S> {
             Action::Annotate { version, .. } => {
                 let (blob, version) = self.find(version)?;
                 check(&vec![version.clone()].into())?;
-                self.rewrite(blob, &version, Content::Payload(edit.annotated(&version)?))
+                let content = Content::Payload(edit.annotated(&version)?);
+                self.rewrite(blob, &version, content.clone())?;
+                if blob == self.request.id.blob && self.duplicate_of(&version)?.is_some() {
+                    self.archive(&Version { content, ..version })?;
+                }
+                Ok(())
+            }
+            Action::Resolve(id) => {
+                let blob = id.map_or(self.request.id.blob, |id| self.id_of(id));
+                self.check_resolved(blob, &self.record(blob)?)?;
+                Err(Rejection::NoSuchVersion.into())
             }
         }
     }
@@ -109,7 +131,8 @@ impl<S: Store> Versions<'_, '_, S> {
     /// Adds a version with that payload, or a delete marker.
     fn add(&mut self, payload: Option<Payload>) -> Result<(), Stop> {
         let key = self.request.id.blob;
-        let has_id = self.config.keeps_versions();
+        // A resolution must not replace the null version, because no client has asked for that.
+        let has_id = self.config.keeps_versions() || self.resolving.is_some();
         let mut version = self.write(key, payload.clone().map_or(Content::Tombstone, Content::Payload))?;
         let written = version.stamp;
         let date = version.date();
@@ -128,12 +151,8 @@ impl<S: Store> Versions<'_, '_, S> {
         }
         self.made.insert(key, version);
 
-        if let Some(current) = self.current().filter(|_| !is_planted(Bug::VersionNotArchived)) {
-            let archived = with_object(&current, |object| {
-                object.written = Some(current.written());
-                object.is_archived = true;
-            });
-            self.rewrite(self.archive_of(&archived), &current, archived)?;
+        if let Some(current) = self.current()?.filter(|_| !is_planted(Bug::VersionNotArchived)) {
+            self.archive(&current)?;
         }
         if !has_id && let Some(null) = self.archived(self.id_of(ObjectVersionId::Null))? {
             check_unlocked(&null, Clearance::default())?;
@@ -150,13 +169,21 @@ impl<S: Store> Versions<'_, '_, S> {
         Ok(())
     }
 
+    fn archive(&mut self, version: &Version) -> Result<(), Stop> {
+        let archived = with_object(version, |object| {
+            object.written = Some(version.written());
+            object.is_archived = true;
+        });
+        self.rewrite(self.archive_of(&archived), version, archived)
+    }
+
     fn destroy(&mut self, blob: BlobId, version: &Version, clearance: Clearance) -> Result<(), Stop> {
         check_unlocked(version, clearance)?;
         let key = self.request.id.blob;
         if self.config.versioning.is_some() {
             self.write(self.archive_of(&version.content), Content::Tombstone)?;
         }
-        if blob != key && self.current().is_some() {
+        if blob != key && self.current()?.is_some() {
             return Ok(());
         }
         if let Some(next) = self.newest_archived()?.filter(|next| !next.content.is_marker()) {
@@ -167,8 +194,18 @@ impl<S: Store> Versions<'_, '_, S> {
         Ok(())
     }
 
-    fn current(&self) -> Option<Version> {
-        self.before.winner().filter(|winner| winner.object().is_some()).cloned()
+    fn current(&self) -> Result<Option<Version>, StoreError> {
+        let Some(current) = self.before.winner().filter(|winner| winner.object().is_some()) else { return Ok(None) };
+        let content = self.duplicate_of(current)?.map_or_else(|| current.content.clone(), |duplicate| with_locks_of(current, &duplicate));
+        Ok(Some(Version { content, ..current.clone() }))
+    }
+
+    /// The archived record of the same upload, for a version in the key's record.
+    fn duplicate_of(&self, version: &Version) -> Result<Option<Version>, StoreError> {
+        if self.config.versioning.is_none() {
+            return Ok(None);
+        }
+        Ok(self.archived(self.archive_of(&version.content))?.filter(|archived| archived.written() == version.written()))
     }
 
     fn id_of(&self, id: ObjectVersionId) -> BlobId {
@@ -177,7 +214,7 @@ impl<S: Store> Versions<'_, '_, S> {
 
     /// The version with that id, or the current one, and the GUID of its record.
     fn find(&self, id: Option<ObjectVersionId>) -> Result<(BlobId, Version), Stop> {
-        if let Some(current) = self.current().filter(|current| id.is_none() || current.content.version_id() == id) {
+        if let Some(current) = self.current()?.filter(|current| id.is_none() || current.content.version_id() == id) {
             return Ok((self.request.id.blob, current));
         }
         let blob = self.id_of(id.ok_or(Rejection::Unknown)?);
@@ -225,14 +262,24 @@ impl<S: Store> Versions<'_, '_, S> {
     /// Makes the next version of a record. It replaces one that this request has made before.
     fn write(&mut self, blob: BlobId, content: Content) -> Result<Version, Stop> {
         let is_key = blob == self.request.id.blob;
-        let before = if is_key { self.before.clone() } else { self.record(blob)? };
+        let before = self.superseded(blob)?;
         let mut version = self.judge.new_version(self.cx, content, &before)?;
         if is_key && self.config.versioning.is_some() {
-            let since = before.winner().map_or(version.stamp, |winner| winner.archived_since().unwrap_or(winner.written()));
-            version.archive = Some(ArchiveLink::Since(since));
+            let since = before.versions().iter().map(|held| held.archived_since().unwrap_or(held.written())).min();
+            version.archive = Some(ArchiveLink::Since(since.unwrap_or(version.stamp)));
         }
         self.made.insert(blob, version.clone());
         Ok(version)
+    }
+
+    /// The versions that a write of `blob` supersedes.
+    fn superseded(&self, blob: BlobId) -> Result<Record, Stop> {
+        if let Some((_, pair)) = self.resolving.as_ref().filter(|(resolving, _)| *resolving == blob) {
+            return Ok(pair.clone());
+        }
+        let record = if blob == self.request.id.blob { self.before.clone() } else { self.record(blob)? };
+        self.check_resolved(blob, &record)?;
+        Ok(record)
     }
 }
 
@@ -261,4 +308,12 @@ fn with_object(version: &Version, change: impl FnOnce(&mut Object)) -> Content {
         change(object);
     }
     content
+}
+
+/// The content of `version`, with the locks that it or its sibling has.
+fn with_locks_of(version: &Version, sibling: &Version) -> Content {
+    with_object(version, |object| {
+        object.written = Some(version.written());
+        sibling.object().filter(|_| !is_planted(Bug::LoserLockDropped)).into_iter().for_each(|sibling| object.add_locks(sibling));
+    })
 }

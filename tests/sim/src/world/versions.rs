@@ -1,5 +1,5 @@
 //! Simulates the clients of a bucket with versioning and locks, while nodes crash, are cut off or fall behind. The
-//! clock of one node is a year ahead.
+//! clock of one node is a year ahead. In another scenario, the clients write to both sides of a rash recovery.
 //!
 //! The coordinator derives versions that no client has sent, so the model of registers does not apply. These rules are
 //! checked instead, from the answers that clients get:
@@ -8,6 +8,7 @@
 //!    destroy it. No disk drops those bytes meanwhile.
 //! 2. **No locked version is destroyed**, whoever asks.
 //! 3. The current version of a key is the newest one, unless that is a delete marker.
+//! 4. An acknowledged legal hold stays, even if the other side of a recovery has destroyed its version.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Barrier, Write};
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::condition::Change;
-use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
+use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, Retention};
 use gossip_cdn_protocol::wire::Kind;
@@ -49,6 +50,8 @@ struct Clients {
     /// The unanswered requests that add a version, each with its key, its bytes and whether it is locked.
     waiting: Vec<(ClientCall, usize, Option<ContentHash>, bool)>,
     versions: Vec<Acknowledged>,
+    /// The requests for legal holds, each with its key and version.
+    holds: Vec<(ClientCall, usize, ObjectVersionId)>,
 }
 
 fn edit(key: usize, action: Action, clearance: Clearance) -> ClientRequest {
@@ -65,11 +68,7 @@ impl World {
 
     /// Runs a seed from its beginning to its end.
     pub fn swarm_versions(&mut self) {
-        self.expect_derived_versions();
-        self.founds(0);
-        self.acquainted(HOSTS);
-        self.run_for(Duration::from_secs(5));
-        self.write_and_wait(0, STRONG[0].make_with(BucketConfig { versioning: Some(Versioning::Enabled), ..BucketConfig::default() }));
+        self.make_versioned_bucket();
         self.write_and_wait(0, STRONG[0].put(0, 0));
         let by_guid = self.write_and_wait(0, ClientRequest::delete(STRONG[0].settings));
         self.checker.require(matches!(by_guid, Some(Err(_))), || "the settings of a bucket with versions were deleted".into());
@@ -88,6 +87,78 @@ impl World {
         self.watch_versions(&mut clients, 60 * SECOND);
         self.checker.require(clients.versions.len() > REQUESTS as usize / 5, || "invalid: few versions were acknowledged".into());
         (0..HOSTS).for_each(|host| self.check_versions(host, &clients));
+    }
+
+    /// Runs a seed in which one host recovers while the others go on. Then both sides meet.
+    pub fn swarm_conflicts(&mut self) {
+        self.make_versioned_bucket();
+        let until = WallTime(self.hosts[0].now(self.now).wall.0 + DAY);
+        let mut clients = Clients::default();
+        self.requests(&mut clients, until, 15);
+        let apart = self.rng.random_range(0..HOSTS);
+        let cut = self.split([apart]);
+        self.watch_versions(&mut clients, 10 * SECOND);
+        self.recover(apart);
+        self.watch_versions(&mut clients, 5 * SECOND);
+        self.requests(&mut clients, until, 40);
+        self.mend(cut);
+        self.watch_versions(&mut clients, 40 * SECOND);
+        self.requests(&mut clients, until, 5);
+        self.resolve_conflicts(&mut clients);
+        self.watch_versions(&mut clients, 30 * SECOND);
+        self.checker.require(clients.versions.len() > 10, || "invalid: few versions were acknowledged".into());
+        (0..HOSTS).for_each(|host| self.check_versions(host, &clients));
+    }
+
+    /// The old side of a recovery puts a legal hold on a version that the new side overwrites.
+    pub fn hold_on_the_losing_side(&mut self) {
+        self.make_versioned_bucket();
+        let Some(Ok(written)) = self.write_and_wait(0, STRONG[0].put(0, 1)) else { panic!("the first write has failed") };
+        let id = ObjectVersionId::Stamp(written.version.stamp);
+        self.run_for(Duration::from_secs(1));
+        let cut = self.split([2]);
+        self.run_for(Duration::from_secs(10));
+        self.recover(2);
+        self.run_for(Duration::from_secs(5));
+        self.write_and_wait(2, STRONG[0].put(0, 2));
+        let hold = Action::Annotate { version: Some(id), annotation: Annotation::LegalHold(true) };
+        let holds = Vec::from_iter(self.write(0, edit(0, hold, Clearance::default())).map(|call| (call, 0, id)));
+        self.run_for(Duration::from_secs(5));
+        self.mend(cut);
+        self.run_for(Duration::from_secs(40));
+        let mut clients = Clients { holds, ..Clients::default() };
+        self.resolve_conflicts(&mut clients);
+        self.check_versions(0, &clients);
+    }
+
+    fn make_versioned_bucket(&mut self) {
+        self.expect_derived_versions();
+        self.founds(0);
+        self.acquainted(HOSTS);
+        self.run_for(Duration::from_secs(5));
+        self.write_and_wait(0, STRONG[0].make_with(BucketConfig { versioning: Some(Versioning::Enabled), ..BucketConfig::default() }));
+    }
+
+    /// Sends requests one after the other, and lets the last one finish.
+    fn requests(&mut self, clients: &mut Clients, until: WallTime, count: u32) {
+        for _ in 0..count {
+            self.request(clients, until);
+            self.watch_versions(clients, SECOND / 4);
+        }
+        self.watch_versions(clients, 2 * SECOND);
+    }
+
+    /// Does the work of a node's background job.
+    fn resolve_conflicts(&mut self, clients: &mut Clients) {
+        let records = Vec::from_iter(self.hosts[0].disk.platter().records().map(|(_, record)| record.clone()));
+        for record in records.iter().filter(|record| archive::needs_resolution(record)) {
+            let Some(object) = record.versions().iter().find_map(Version::object) else { continue };
+            let key = KEYS.iter().position(|key| *key == object.key).expect("the clients write no other key");
+            self.write(0, edit(key, Action::Resolve(object.is_archived.then(|| object.version_id())), Clearance::default()));
+        }
+        self.watch_versions(clients, 5 * SECOND);
+        let is_left = self.hosts[0].disk.platter().records().any(|(_, record)| archive::needs_resolution(record));
+        self.checker.require(!is_left, || "a conflict is not resolved".into());
     }
 
     /// One host crashes, is cut off, or gets the record of a key before the log.
@@ -126,12 +197,15 @@ impl World {
                 let passed = self.ask(host, Command::Barrier(Barrier::Quorum)).and_then(|call| self.wait_for(|world| world.reply(call)));
                 let Some(Reply::Barrier(Ok(_))) = passed else { return };
                 let now = self.time_at(host).and_then(|(time, own)| time.reached(own)).unwrap_or_default();
-                let action = match self.rng.random_range(0..4) {
+                let action = match self.rng.random_range(0..5) {
                     0 => Action::Annotate { version: Some(version.id), annotation: Annotation::Retention(None) },
+                    1 => Action::Annotate { version: Some(version.id), annotation: Annotation::LegalHold(true) },
                     _ => Action::Destroy(version.id),
                 };
                 version.is_doomed |= !version.is_locked && matches!(action, Action::Destroy(_));
-                self.write(host, edit(key, action, Clearance { now, bypasses_governance: true }));
+                let is_hold = matches!(action, Action::Annotate { annotation: Annotation::LegalHold(_), .. });
+                let call = self.write(host, edit(key, action, Clearance { now, bypasses_governance: true }));
+                clients.holds.extend(call.filter(|_| is_hold).map(|call| (call, key, version.id)));
                 return;
             }
             // A revert to a version that is being destroyed may find that a disk has dropped its bytes already.
@@ -169,13 +243,18 @@ impl World {
     }
 
     fn check_versions(&mut self, host: usize, clients: &Clients) {
-        let platter = self.hosts[host].disk.platter();
-        let winners: Vec<Version> = platter.records().filter_map(|(_, record)| record.winner().cloned()).collect();
+        let winners: Vec<Version> = self.hosts[host].disk.platter().records().filter_map(|(_, record)| record.winner().cloned()).collect();
         let versions_of = |key| winners.iter().filter(move |version| version.content.place() == Some((STRONG[0].name, key)));
         for Acknowledged { key, id, hash, holders, .. } in clients.versions.iter().filter(|version| !version.is_doomed) {
             let exists = versions_of(KEYS[*key])
                 .any(|version| version.content.version_id() == Some(*id) && version.content.is_marker() == hash.is_none());
             self.checker.require(exists && (hash.is_none() || holders.contains(&host)), || format!("n{host} has lost version {id}"));
+        }
+        for &(call, key, id) in &clients.holds {
+            let has_hold =
+                |version: &Version| version.object().is_some_and(|object| object.version_id() == id && object.legal_hold == Some(true));
+            let is_kept = versions_of(KEYS[key]).any(has_hold) || !matches!(self.reply(call), Some(Reply::Write(Ok(_))));
+            self.checker.require(is_kept, || format!("n{host} has lost the legal hold of version {id}"));
         }
         for key in KEYS {
             let newest = versions_of(key).max_by_key(|version| version.written()).filter(|version| !version.content.is_marker());
