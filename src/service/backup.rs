@@ -123,8 +123,7 @@ impl Service {
         holders.extend(others);
         holders.retain(|holder| holder.id != me && holder.state.is_live());
         let (peers, head) = (self.peers.clone(), peers::head(&self.store, &self.settings.cluster));
-        send_from(hash, size, Source::Peers(RemotePayload { peers, head, holders, preferred: Default::default(), hash, size }), frames)
-            .await
+        send_from(hash, size, Source::Peers(RemotePayload::new(peers, head, holders, hash, size)), frames).await
     }
 }
 

@@ -214,6 +214,6 @@ impl Service {
 
     pub(crate) fn remote(&self, payload: &Payload, holders: Vec<Member>) -> RemotePayload {
         let (peers, head) = (self.peers.clone(), peers::head(&self.store, &self.settings.cluster));
-        RemotePayload { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size }
+        RemotePayload::new(peers, head, holders, payload.hash, payload.size)
     }
 }

@@ -101,6 +101,21 @@ fn a_node_without_room_passes_on_a_large_blob_to_more_readers_than_can_read_ahea
 }
 
 #[test]
+fn a_passed_on_download_outlasts_the_restart_of_its_only_holder() {
+    let (mut network, large) = (Network::placed(1, &[1 << 50, MIB]), noise(32 << 20, 1));
+    let path = network.nodes[0].upload("large", &large);
+    network.converge();
+    let (mut stream, mut answer) = (TcpStream::connect(network.nodes[1].server.authority()).unwrap(), Vec::new());
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+    (&stream).take(MIB).read_to_end(&mut answer).unwrap();
+    network.nodes[0].server.kill();
+    let reading = std::thread::spawn(move || stream.read_to_end(&mut answer).map(|_| answer));
+    std::thread::sleep(Duration::from_secs(1));
+    network.nodes[0].restart();
+    assert!(reading.join().unwrap().unwrap().ends_with(&large));
+}
+
+#[test]
 fn a_passed_on_download_goes_on_after_its_client_has_paused() {
     let (network, large) = (Network::placed(1, &[1 << 50, MIB]), noise(32 << 20, 1));
     let (path, reader) = (network.nodes[0].upload("large", &large), &network.nodes[1]);
