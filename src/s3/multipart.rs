@@ -50,9 +50,12 @@ async fn put_part(
     let number = number.ok_or_else(|| api_error!(InvalidArgument, "Part numbers must be between 1 and {MAX_PARTS}."))?;
     let (service, author) = (&call.service, call.principal());
     let mut meter = service.blobs.quotas.meter(&author, intake.announced, || Some(Demand::of_part(bucket, upload.id, number, 0))).await?;
-    let mut part = upload.write_part(number, intake.announced).await.map_err(upload_error)?;
+    let failed = |size| move |error| service.blobs.unless_offloading(upload_error(error), size);
+    let mut part = upload.write_part(number, intake.announced).await.map_err(failed(0))?;
     while let Some(chunk) = chunks.next().await {
-        part = part.write(&meter.take(intake.take(chunk)?)?).await.map_err(upload_error)?;
+        let bytes = meter.take(intake.take(chunk)?)?;
+        let size = part.size() + bytes.len() as u64;
+        part = part.write(&bytes).await.map_err(failed(size))?;
     }
     let digests = intake.finish()?;
     service.multipart.add_part(&author, (bucket, upload.id), part, call.now(), digests.clone()).await?;

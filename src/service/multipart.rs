@@ -209,7 +209,7 @@ impl MultipartUploads {
             let _space = space;
             write.await
         });
-        writing.await.map_err(|_| Error::Stopped)?.map_err(upload_error)
+        writing.await.map_err(|_| Error::Stopped)?.map_err(|error| self.blobs.unless_offloading(upload_error(error), cost))
     }
 
     /// The plan of an upload. If its bucket has been removed, this removes the upload instead. This node knew the

@@ -144,7 +144,8 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn space(&self) -> Space {
-        self.shared.space()
+        let space = self.shared.space();
+        Space { room: space.room.saturating_add(self.offloading().unwrap_or(0)), ..space }
     }
 
     fn layout(&self) -> Result<Layout, StoreError> {

@@ -199,8 +199,13 @@ impl Store {
 
     /// Whether that many bytes will fit on the disk once a working remote tier has received the payloads that wait.
     pub fn expects_room_for(&self, bytes: u64) -> bool {
-        let Some(RemoteUsage { unsent_bytes, .. }) = self.usage().remote else { return false };
-        self.remote_error().is_none() && (unsent_bytes > bytes || self.room_for(bytes - unsent_bytes).unwrap_or(false))
+        self.offloading().is_some_and(|unsent| unsent > bytes || self.room_for(bytes - unsent).unwrap_or(false))
+    }
+
+    /// The bytes that the remote tier is about to take; `None` if there is no such tier, or it does not work.
+    pub(crate) fn offloading(&self) -> Option<u64> {
+        let RemoteUsage { unsent_bytes, .. } = self.shared.usage.lock().remote?;
+        self.remote_error().is_none().then_some(unsent_bytes)
     }
 
     async fn change_remote(&self, change: RemoteChange) -> io::Result<()> {

@@ -61,7 +61,7 @@ pub enum KeepingChange {
 pub struct Space {
     /// Bytes that the node gives to payloads.
     pub given: u64,
-    /// Bytes that it can still keep. Cache counts as room.
+    /// Bytes that it can still keep. Cache counts as room, and so does what a remote tier is about to take.
     pub room: u64,
     /// Whether any copy is cache.
     pub has_cache: bool,

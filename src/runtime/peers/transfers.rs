@@ -152,7 +152,7 @@ impl TransferWorker {
                             said = Some(Instant::now());
                             tracing::warn!("not enough disk space to fetch data from peers; free space, or check --space and --reserve");
                         }
-                        drop(done.send(refused(&fetch)));
+                        drop(done.send(unless_offloading(&self.store, &fetch, refused(&fetch))));
                     }
                     Some((fetch, rate, done)) => {
                         let route = Route { clients: Rc::clone(&clients), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
@@ -169,6 +169,15 @@ impl TransferWorker {
 /// The results if this node can store nothing.
 fn refused(fetch: &Fetch) -> Results {
     fetch.wants.iter().map(|missing| (missing.hash, Err(FetchError::Local))).collect()
+}
+
+/// A disk that the remote tier is about to empty makes this node busy, not full. Then a writer waits for it.
+fn unless_offloading(store: &Store, fetch: &Fetch, mut results: Results) -> Results {
+    let bytes = fetch.wants.iter().map(|missing| missing.size).fold(0, u64::saturating_add);
+    for (_, result) in results.iter_mut().filter(|(_, result)| *result == Err(FetchError::Local) && store.expects_room_for(bytes)) {
+        *result = Err(FetchError::Busy);
+    }
+    results
 }
 
 /// The way to one holder, and the envelope of the requests to it.
@@ -199,7 +208,7 @@ async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut
     tokio::select! {
         // The driver no longer waits for the results.
         () = done.closed() => {}
-        results = results => drop(done.send(results)),
+        results = results => drop(done.send(unless_offloading(&store, &fetch, results))),
     }
 }
 

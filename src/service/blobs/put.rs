@@ -111,7 +111,7 @@ impl Blobs {
     }
 
     /// A disk that the remote tier is about to empty makes a node busy, not full. Clients retry only in the first case.
-    fn unless_offloading(&self, error: Error, bytes: u64) -> Error {
+    pub fn unless_offloading(&self, error: Error, bytes: u64) -> Error {
         if matches!(error, Error::DiskFull) && self.store.expects_room_for(bytes) {
             return Error::Busy(
                 1,
@@ -123,9 +123,10 @@ impl Blobs {
 
     /// Receives one whole payload, without publishing it.
     pub async fn receive<E: From<Error>>(&self, mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<Stored, E> {
+        let failed = |size| move |error| self.unless_offloading(Error::of_disk(error), size);
         let mut upload = self.store.upload();
         let (mut size, mut unlooked) = (0_u64, 0_u64);
-        while let Some(chunk) = upload.wait_for(chunks.next()).await.map_err(Error::of_disk)? {
+        while let Some(chunk) = upload.wait_for(chunks.next()).await.map_err(failed(size))? {
             let chunk = chunk?;
             let length = chunk.len() as u64;
             size = size.saturating_add(length);
@@ -136,9 +137,9 @@ impl Blobs {
                 self.check_room(0).map_err(|error| self.unless_offloading(error, size))?;
                 self.check_place(size).await?;
             }
-            upload.write(chunk).await.map_err(|error| self.unless_offloading(Error::of_disk(error), size))?;
+            upload.write(chunk).await.map_err(failed(size))?;
         }
-        Ok(upload.finish().await.map_err(Error::of_disk)?)
+        Ok(upload.finish().await.map_err(failed(size))?)
     }
 
     /// Takes a payload that is here in place of an upload of the same bytes; `None` if it is not here.

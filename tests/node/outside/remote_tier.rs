@@ -59,6 +59,27 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
 }
 
 #[test]
+fn an_object_store_that_lags_makes_nodes_busy_but_never_full() {
+    let store = Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]);
+    let nodes = [("one", "20MB"), ("two", "2MB"), ("three", "2MB")]
+        .map(|(name, space)| Node::start_with(start(&store, &["--payloads", &format!("s3://tier/{name}"), "--space", space])));
+    nodes[1..].iter().for_each(|node| node.introduce(&nodes[0]));
+    eventually("a first write is acknowledged", || nodes[0].put("/app/first", b"x").status < 300);
+    eventually("all three vote", || nodes.iter().all(|node| node.voters().len() == 3));
+    let upload = |seed: u64| {
+        let answer = nodes[0].put(&format!("/app/{seed}"), &noise(900_000, seed));
+        assert!(matches!(answer.status, 201 | 503), "{}", answer.text());
+        answer.status
+    };
+    store.server.signal("STOP");
+    assert_eq!([1, 3].map(upload), [201; 2]);
+    eventually("both other disks are full", || nodes[1..].iter().all(|node| node.placement("object_store")["unsent_bytes"] == 1_800_000));
+    assert_eq!(upload(5), 503);
+    store.server.signal("CONT");
+    eventually("there is room again", || upload(5) == 201);
+}
+
+#[test]
 fn a_backup_has_what_is_only_in_the_object_store_and_is_restored_without_it() {
     let (store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]), tempfile::tempdir().unwrap());
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
