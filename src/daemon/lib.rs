@@ -358,6 +358,8 @@ fn spawn_service_jobs(
     let make = service.clone();
     jobs.spawn("abandoned-uploads", move || expire_multipart_uploads(make()));
     let make = service.clone();
+    jobs.spawn("links", async move || make().watch_links().await);
+    let make = service.clone();
     jobs.spawn("domains", async move || make().follow_domains().await);
     let make = service.clone();
     let purged = Arc::clone(cache);

@@ -186,7 +186,7 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     // With a scope, other requests pass all these routes by one comparison.
     let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
     scope = scope.route("/payload", web::post().to(on_payload)).route("/payloads", web::post().to(on_payloads));
-    scope = scope.route("/surviving", web::post().to(on_surviving));
+    scope = scope.route("/surviving", web::post().to(on_surviving)).route("/echo", web::post().to(on_echo));
     scope = scope.route(&format!("/{BEGIN}"), web::post().to(enrolment::on_begin));
     scope = scope.route(&format!("/{PROVE}"), web::post().to(enrolment::on_proof));
     for &kind in Kind::ALL {
@@ -205,7 +205,7 @@ pub fn routes() -> Vec<(String, Vec<Method>)> {
 
 /// The paths of the peer routes below `/gossip/`.
 pub fn route_names() -> impl Iterator<Item = &'static str> {
-    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", BEGIN, PROVE])
+    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", "echo", BEGIN, PROVE])
 }
 
 /// The node that sends a request.
@@ -319,6 +319,15 @@ async fn ask<T: DeserializeOwned>(
 async fn on_surviving(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
     let (blob, _permit) = ask::<BlobId>(&request, body, &context, |_| 0).await?;
     Ok(HttpResponse::Ok().json(context.store.surviving_version(blob).map_err(|error| errors::unable(&error))?))
+}
+
+/// Sends a text back, so that the caller can test whether large packets pass in both directions.
+async fn on_echo(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+    let (text, _permit) = ask::<String>(&request, body, &context, |_| 0).await?;
+    if text.len() > bodies::SMALL {
+        return Err(malformed(request.head(), &context, &format!("the text has more than {} bytes", bodies::SMALL)));
+    }
+    Ok(HttpResponse::Ok().json(text))
 }
 
 async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {

@@ -170,6 +170,12 @@ impl Peers {
         Ok(version)
     }
 
+    /// Sends so many bytes to a node, and receives them back.
+    pub async fn echo(&self, head: &Envelope<()>, to: &Target, bytes: usize) -> Result<(), CallError> {
+        let request = self.nodes.request(Method::POST, head.sender, to, "/gossip/echo");
+        post(request, json(&head.saying("x".repeat(bytes)).unnamed())?, SMALL_CALL).await.map(drop)
+    }
+
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
     async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {
         let request = self.nodes.request(Method::GET, from, to, "/status");

@@ -17,6 +17,8 @@ pub enum Unreadiness {
     Refused,
     /// No member can connect to it.
     Unreachable,
+    /// Its links to all other members pass small messages, but drop large ones.
+    LinksStalled,
     /// It was restored from a backup, and has not caught up with a majority of the voters.
     Restored,
     /// Its store has failed, and is being reopened.
@@ -45,6 +47,7 @@ impl Unreadiness {
             Self::NotAdmittedYet => "not-admitted-yet",
             Self::Refused => "refused",
             Self::Unreachable => "unreachable",
+            Self::LinksStalled => "links-stalled",
             Self::Restored => "restored",
             Self::StoreFailed => "not-ready",
             Self::DiskHangs => "disk-hangs",

@@ -33,6 +33,9 @@ pub struct StatusResponse {
     /// The addresses of members without relays that have called in the last two minutes, and to which this node cannot
     /// connect.
     pub uncallable: Vec<String>,
+    /// The addresses of members whose links to this node pass small messages, but drop large ones.
+    #[serde(default)]
+    pub stalled_links: Vec<String>,
     /// The node's software version.
     pub version: String,
     /// The version of the protocol between nodes that this node uses.

@@ -72,6 +72,8 @@ pub struct Limits {
 /// The traffic between clients and this node since its start.
 #[derive(Debug, Default)]
 pub struct Counts {
+    /// Uploads that were admitted, whatever became of them.
+    pub admitted: Counter,
     /// Payloads published.
     pub uploads: Counter,
     /// Their bytes.

@@ -65,6 +65,7 @@ pub use self::error::{Error, ErrorKind};
 use self::health::{DataHealth, FileChecker};
 use self::multipart::MultipartUploads;
 use self::pools::Pools;
+use self::readiness::Links;
 pub use self::settings::Settings;
 use self::shutdown::Shutdown;
 use self::sites::Sites;
@@ -101,6 +102,8 @@ pub struct Service {
     backups: Arc<Semaphore>,
     /// The status reports of other nodes.
     reports: Arc<Reports>,
+    /// The state of the links to other nodes.
+    links: Links,
     started: Instant,
 }
 
@@ -121,6 +124,7 @@ impl Service {
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
         let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(Sites::new(&settings)));
         let reports = Arc::new(Reports::default());
+        let links = Links::default();
         let started = Instant::now();
         move || Self {
             peers: Peers::new(&own_key(&store), driver.routes().clone()),
@@ -138,6 +142,7 @@ impl Service {
             shutdown: shutdown.clone(),
             backups: Arc::clone(&backups),
             reports: Arc::clone(&reports),
+            links: links.clone(),
             started,
         }
     }

@@ -1,5 +1,6 @@
-//! Decides whether this node is fit to serve clients, from the state of its core and its disk.
+//! Decides whether this node is fit to serve clients, from the state of its core, its disk and its links.
 
+mod links;
 mod restored;
 
 use std::time::Duration;
@@ -11,6 +12,7 @@ use gossip_cdn_schema::readiness::Unreadiness;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_store::Store;
 
+pub(crate) use self::links::Links;
 pub use self::restored::{Unconfirmed, forget_predecessors};
 use crate::{Error, Service};
 
@@ -28,6 +30,8 @@ pub(crate) struct Signs {
     /// It reaches members, but has yet to be called by one.
     awaits_call: bool,
     is_unreachable: bool,
+    /// Its links to all other members drop large messages.
+    is_stalled: bool,
     is_unconfirmed: bool,
     is_hanging: bool,
     is_full: bool,
@@ -75,7 +79,8 @@ impl Signs {
     async fn read(service: &Service, uptime: Duration) -> Result<Self, Error> {
         let signs = service.driver.look(move |node, now| Self::of(node, now, uptime)).await??;
         let is_unconfirmed = service.settings.unconfirmed.check().is_err();
-        Ok(Self { is_unconfirmed, is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
+        let is_stalled = service.links.are_all_stalled();
+        Ok(Self { is_unconfirmed, is_stalled, is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
     }
 
     /// Why the records of a node that is past its start may be outdated; `None` if nothing suggests that.
@@ -122,6 +127,8 @@ impl Signs {
             return Some((Unreadiness::NotAdmittedYet, Error::NotAdmitted.describe().2));
         } else if self.is_unreachable {
             return Some((Unreadiness::Unreachable, Error::Unreachable.describe().2));
+        } else if self.is_stalled {
+            (Unreadiness::LinksStalled, "The links of this node to the other members drop large packets, so it cannot transfer files.")
         } else if self.is_hanging {
             (Unreadiness::DiskHangs, "The disk of this node has not responded for ten seconds, so its data may be outdated.")
         } else if self.is_full {

@@ -11,7 +11,7 @@ const CHECK: &str = "connections";
 
 /// The findings for a node that is inside its network. A node that is alone has none.
 pub(super) fn check(status: &StatusResponse, known: &Members) -> Vec<Finding> {
-    [own(status, known), uncallable(status), single_relay(known)].into_iter().flatten().collect()
+    [own(status, known), uncallable(status), stalled(status), single_relay(known)].into_iter().flatten().collect()
 }
 
 /// The node is hidden, and none of its relays is running. Other hidden members then seem to be lost, although they run.
@@ -87,6 +87,14 @@ fn uncallable(status: &StatusResponse) -> Option<Finding> {
         "this node cannot connect to {addresses}, although it gets calls from there; NAT, a firewall or a wrong --advertise is in the way"
     );
     Some(Finding::fault(CHECK, detail, "run `gossip-cdn doctor` on that machine"))
+}
+
+/// Members with which this node can exchange only small messages.
+fn stalled(status: &StatusResponse) -> Option<Finding> {
+    let addresses = Some(status.stalled_links.join(", ")).filter(|addresses| !addresses.is_empty())?;
+    let detail = format!("small messages pass between this node and {addresses}, but large ones are dropped, so no file gets through");
+    let remedy = "lower the MTU of the tunnel or interface between them, and let ICMP \"packet too big\" through the firewalls";
+    Some(Finding::fault(CHECK, detail, remedy))
 }
 
 /// Whether all hidden members depend on one node.

@@ -130,7 +130,9 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
 
 /// The traffic between clients and this node.
 fn clients(registry: &mut Registry, service: &Service, state: &State) {
-    let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes, expired, expiry_reads } = &*service.blobs.counts;
+    let Counts { admitted, uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes, expired, expiry_reads } =
+        &*service.blobs.counts;
+    registry.register("uploads_admitted", "Uploads and parts that clients have begun, including those that failed", admitted.clone());
     registry.register("uploads", "Uploads by clients", uploads.clone());
     registry.register_with_unit("uploaded", "Bytes of blob content uploaded by clients", Unit::Bytes, uploaded_bytes.clone());
     registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", state.bodies_stalled.clone());

@@ -49,6 +49,7 @@ impl Service {
             reachability: status.reachability.into(),
             blocked_callers: status.blocked_callers.iter().map(ToString::to_string).collect(),
             uncallable: status.uncallable,
+            stalled_links: self.links.stalled(),
             exposed: self.settings.is_exposed,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: wire::VERSION,

@@ -85,6 +85,7 @@ impl Blobs {
         if bytes > UNASKED_MAX {
             self.check_place(bytes).await?;
         }
+        self.counts.admitted.inc();
         self.uploads.take(client, 1).ok_or(Error::TooManyUploads)
     }
 

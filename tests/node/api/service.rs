@@ -8,7 +8,8 @@ use gossip_cdn_cluster::{Network, Node, ROOT, alive, eventually, node_command, s
 #[test]
 fn status_lists_the_background_jobs() {
     let jobs = Node::alone().status()["jobs"].take();
-    for name in ["transfers", "scrub", "payload-files", "overwritten-payloads", "expiry", "abandoned-uploads", "domains", "purges"] {
+    for name in ["transfers", "scrub", "payload-files", "overwritten-payloads", "expiry", "abandoned-uploads", "links", "domains", "purges"]
+    {
         assert_eq!(jobs[name], "running", "{name} in {jobs}");
     }
 }

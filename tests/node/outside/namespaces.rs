@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use gossip_cdn_cluster::{Server, eventually, isolate, node_binary, refusal};
+use gossip_cdn_cluster::{Server, eventually, isolate, node_binary, noise, refusal};
 
 use crate::access::closed::invitation_in;
 use crate::access::locking::AWS;
@@ -62,4 +62,51 @@ fn a_locked_node_starts_without_a_network_but_cannot_invite_until_it_has_an_addr
     isolate(&mut command).args(["--net", "--target", &server.pid().to_string()]).arg(node_binary());
     let output = command.arg("invite").output().unwrap();
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--advertise"), "{output:?}");
+}
+
+#[test]
+fn a_node_whose_links_drop_large_packets_is_unready_until_they_work_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = |name: &str| folder.path().join(name).display().to_string();
+    let link = |name: &str, host: u8| format!("ip address add 10.8.0.{host}/24 dev {name}; ip link set {name} up");
+    let [one, two, far] = ["10.8.0.1:7701", "10.8.0.1:7702", "10.8.0.2:7701"];
+    let setup = format!("ip link add near type veth peer name far; {}", link("near", 1));
+    let founder = on_new_machine(&setup, &["--closed", "--listen", one, "--data", &data("one")]);
+    let ask = |machine: &Server, command: &str, node: &str| {
+        let output = beside(machine, &[command, "--node", &format!("http://{node}")]).output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let invite = || {
+        let printed = beside(&founder, &["invite", "--node", &format!("http://{one}")]).output().unwrap().stdout;
+        invitation_in(str::from_utf8(&printed).unwrap()).to_owned()
+    };
+    let _second =
+        Server::start(&mut beside(&founder, &["node", "--log", "warn", "--listen", two, "--data", &data("two"), "--join", &invite()]));
+    let setup = format!("nsenter --net --target {} ip link set far netns $$; {}", founder.pid(), link("far", 2));
+    let third = on_new_machine(&setup, &["--listen", far, "--data", &data("far"), "--join", &invite()]);
+    eventually("all are ready and alive", || ask(&third, "ready", far).0 && ask(&third, "members", far).1.matches("alive").count() == 3);
+
+    let nft = |rules: &str| {
+        let mut command = Command::new("nsenter");
+        command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap()));
+        assert!(command.args(["--net", "--target", &third.pid().to_string(), "nft", rules]).status().unwrap().success());
+    };
+    let drop_large = |hook: &str, side: &str| {
+        format!(
+            "add chain inet hole {hook} {{ type filter hook {hook} priority 0; }}; add rule inet hole {hook} {side} far meta length > 1420 drop"
+        )
+    };
+    nft(&format!("add table inet hole; {}; {}", drop_large("input", "iifname"), drop_large("output", "oifname")));
+    std::fs::write(folder.path().join("file"), noise(100_000, 1)).unwrap();
+    beside(&founder, &["put", &data("file"), "--node", &format!("http://{one}")]).output().unwrap();
+    eventually("it is unready", || ask(&third, "ready", far).1.contains("drop large packets"));
+    let (is_healthy, report) = ask(&third, "doctor", far);
+    assert!(!is_healthy && report.contains(&format!("between this node and http://{one}, http://{two}, but")), "{report}");
+    eventually("the founder names the link", || {
+        ask(&founder, "doctor", one).1.contains(&format!("between this node and http://{far}, but"))
+    });
+    assert!(ask(&founder, "ready", one).0 && ask(&founder, "ready", two).0);
+
+    nft("delete table inet hole");
+    eventually("it is ready again", || ask(&third, "ready", far).0);
 }
