@@ -72,9 +72,16 @@ impl<S: Store> Node<S> {
     /// Whether this node has compared its records and its ledger with those of another node since its start. It need
     /// not, if all members from which it would take them have failed to answer.
     pub fn has_compared_state(&self) -> bool {
-        let alive = || self.membership.others().filter(|(member, _)| member.state == MemberState::Alive).map(|(member, _)| member.id);
-        (self.readiness.has_compared_records || !alive().any(|id| self.membership.trusts(id)))
-            && (self.readiness.has_compared_ledger || !alive().any(|id| self.is_own(id)))
+        (self.readiness.has_compared_records || !self.alive().any(|id| self.membership.trusts(id))) && self.has_compared_ledger()
+    }
+
+    /// The same for the ledger alone.
+    pub fn has_compared_ledger(&self) -> bool {
+        self.readiness.has_compared_ledger || !self.alive().any(|id| self.is_own(id))
+    }
+
+    fn alive(&self) -> impl Iterator<Item = NodeId> {
+        self.membership.others().filter(|(member, _)| member.state == MemberState::Alive).map(|(member, _)| member.id)
     }
 
     /// Whether this node knows another member that is not forgotten.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret};
+use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
@@ -32,6 +33,10 @@ pub const DEMO_SECRET: &str = "gossip-cdn";
 const MAX_SIGNATURES: usize = 16_384;
 /// The pauses between lookups of an unknown key, in milliseconds. Another node may have issued the key a moment ago.
 const PAUSES: [u64; 3] = [20, 100, 400];
+/// How often a request checks whether the node has had the ledger, and the pause between two checks. Together they
+/// outlast a few rounds of gossip.
+const LEDGER_CHECKS: u32 = 50;
+const LEDGER_PAUSE: Duration = Duration::from_millis(100);
 
 /// The key in a node's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -163,10 +168,25 @@ impl Service {
                 .driver
                 .look(move |node, now| node.ledger().entry(id).map(|entry| (entry.key.clone(), node.check_key(&entry.key, now))));
             match (found.await?, pauses.next()) {
-                (Err(Invalid::Unknown), Some(pause)) => tokio::time::sleep(Duration::from_millis(pause)).await,
+                (Err(Invalid::Unknown), Some(pause)) => {
+                    self.await_ledger().await?;
+                    tokio::time::sleep(Duration::from_millis(pause)).await;
+                }
                 (found, _) => return Ok(found),
             }
         }
+    }
+
+    /// Waits until this node has had the ledger of another node since its start, if there is one to ask. Until then it
+    /// cannot tell a wrong credential from a new one, and a client would not try again after a 401.
+    pub(super) async fn await_ledger(&self) -> Result<(), Error> {
+        for _ in 0..LEDGER_CHECKS {
+            if self.driver.look(|node, _| node.acceptance() != Acceptance::Pending && node.has_compared_ledger()).await? {
+                return Ok(());
+            }
+            tokio::time::sleep(LEDGER_PAUSE).await;
+        }
+        Err(Error::Busy(1, "This node has just started, and does not know all keys yet. Try again, or use another node.".to_owned()))
     }
 
     /// Whether the node accepts a secret that came unencrypted from that address. Warns about the first such secret.

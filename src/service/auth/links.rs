@@ -134,7 +134,12 @@ impl Service {
     /// Checks a token's signature, its expiry time, and that neither the link nor its creator is revoked.
     async fn check_token(&self, token: SignedLink) -> Result<Result<(), Invalid>, Error> {
         let claims = token.claims;
-        let (keys, validity) = self.driver.look(move |node, now| (node.signer_keys(claims.signer), node.check_link(&token, now))).await?;
+        let look = || self.driver.look(move |node, now| (node.signer_keys(claims.signer), node.check_link(&token, now)));
+        let (mut keys, mut validity) = look().await?;
+        if keys.is_err() {
+            self.await_ledger().await?;
+            (keys, validity) = look().await?;
+        }
         match (keys.and_then(|keys| self.auth.verify(&keys, &claims.signed_bytes(), token.signature)).and(validity), claims.creator) {
             (Ok(()), Creator::Issued(id)) => self.check_key(id).await,
             (verdict, _) => Ok(verdict),

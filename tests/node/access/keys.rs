@@ -85,6 +85,21 @@ fn a_revocation_reaches_a_node_that_was_away_and_stays_there() {
 }
 
 #[test]
+fn a_newcomer_that_has_not_had_the_ledger_yet_calls_no_key_wrong() {
+    let founder = Node::locked();
+    let (key, invitation) = (founder.issue(&["read"]), founder.invitation());
+    founder.server.signal("STOP");
+    let newcomer = Node::start(&["--join", &invitation]);
+    assert!(newcomer.ask(&key, "GET", "/blobs").problem(503).contains("does not know all keys"));
+    founder.server.signal("CONT");
+    eventually("the key is accepted", || {
+        let status = newcomer.ask(&key, "GET", "/blobs").status;
+        assert!(matches!(status, 200 | 503), "{status}");
+        status == 200
+    });
+}
+
+#[test]
 fn a_stream_ends_with_its_key() {
     let [node] = network();
     let key = node.issue(&["read"]);

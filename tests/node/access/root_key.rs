@@ -38,7 +38,7 @@ fn an_issued_key_in_the_environment_of_a_node_keeps_its_limits_and_its_revocatio
     let variables = vec![("AWS_ACCESS_KEY_ID".into(), id.into()), ("AWS_SECRET_ACCESS_KEY".into(), secret.into())];
     let node = Node::start_with(Start { flags: vec!["--join".into(), invitation], variables, ..Start::default() });
     // The node has not met anybody yet, so its ledger is empty.
-    node.ask(&key, "PUT", "/a.txt").problem(401);
+    node.ask(&key, "PUT", "/a.txt").problem(503);
     founder.restart();
     eventually("the node has the ledger", || node.read("/-/keys").text().contains(id));
     assert_eq!(node.ask(&key, "GET", "/blobs").status, 200);
