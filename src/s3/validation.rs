@@ -9,14 +9,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use actix_web::HttpRequest;
 use actix_web::http::{Method, header};
 use gossip_cdn_schema::keys::split;
+use gossip_cdn_schema::time::parse_rfc3339;
 use gossip_cdn_server::request::authorization::credential;
+use gossip_cdn_service::Error;
 
 use super::errors::{ApiError, api_error};
 use super::marks::{bucket_in_host, has_s3_marks, is_for_other_service, parameters};
 use super::parameters::table::has_query_word;
 use super::{Call, seconds};
 
-/// How far the date of a signed request may be from this node's clock, as in S3.
+/// How far the date of a signed request may be from the network's time, as in S3.
 const MAX_SKEW: Duration = Duration::from_mins(15);
 /// Longest life of a presigned URL, in seconds. S3 has the same limit for SigV4.
 const MAX_PRESIGNED: u64 = 7 * 24 * 3600;
@@ -88,7 +90,8 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     if is_form(&call.request) && !call.parameters.is_empty() {
         return Err(api_error!(InvalidArgument, "The URL of a form must have no query. Put these parameters into its fields."));
     }
-    check_signature(call)
+    check_signature(call)?;
+    check_period(call)
 }
 
 /// Refuses what a request may do only with a signature, or only with a stronger one.
@@ -126,6 +129,44 @@ fn check_signature(call: &Call) -> Result<(), ApiError> {
     }
 }
 
+/// Checks the time of a signature if this node's clock is wrong, because `s3s` knows only that clock. A request that
+/// `s3s` would refuse wrongly gets 503.
+fn check_period(call: &Call) -> Result<(), ApiError> {
+    let Some(clock) = call.service.wrong_clock() else { return Ok(()) };
+    let (now, skew) = (call.now().0, MAX_SKEW.as_secs() * 1000);
+    let number = |name| call.parameter(name)?.parse::<u64>().ok().map(|seconds| seconds.saturating_mul(1000));
+    let is_signed_in_header = call.header("authorization").is_some_and(|text| text.starts_with("AWS4"));
+    let period = if call.parameter("Signature").is_some() {
+        number("Expires").map(|until| 0..=until)
+    } else if call.parameter("X-Amz-Signature").is_some() {
+        let date = call.parameter("X-Amz-Date").and_then(parse_date).zip(number("X-Amz-Expires"));
+        date.map(|(date, life)| date.saturating_sub(skew)..=date.saturating_add(life))
+    } else if is_signed_in_header {
+        call.header("x-amz-date").and_then(parse_date).map(|date| date.saturating_sub(skew)..=date + skew)
+    } else {
+        // The date of a form is in its body.
+        is_form(&call.request).then(|| now.saturating_sub(skew)..=now + skew)
+    };
+    match period {
+        Some(period) if !period.contains(&now) && is_signed_in_header => Err(too_skewed()),
+        Some(period) if !period.contains(&now) => Err(api_error!(AccessDenied, "Request has expired")),
+        Some(period) if !period.contains(&clock.0) => {
+            Err(Error::Busy(5, "The clock of this node is wrong, so it cannot check signatures. Use another node.".to_owned()).into())
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Parses a date of the form `20261229T172600Z` into milliseconds since 1970.
+fn parse_date(text: &str) -> Option<u64> {
+    let [year, month, day_and_hour, minute, rest] = [0..4, 4..6, 6..11, 11..13, 13..16].map(|range| text.get(range));
+    parse_rfc3339(&format!("{}-{}-{}:{}:{}", year?, month?, day_and_hour?, minute?, rest?)).map(|time| time.0)
+}
+
+fn too_skewed() -> ApiError {
+    api_error!(RequestTimeTooSkewed, "The request time differs from the node's time by more than 15 minutes. Check both clocks.")
+}
+
 /// Checks that a presigned SigV2 URL expires within a week. The URL does not say when it was signed.
 fn check_expiry(call: &Call) -> Result<(), ApiError> {
     let latest = call.now().0 / 1000 + MAX_PRESIGNED + MAX_SKEW.as_secs();
@@ -158,9 +199,5 @@ fn check_date(call: &Call) -> Result<(), ApiError> {
     let date = date.ok().or(has_year.then_some(UNIX_EPOCH));
     let date = date.ok_or_else(|| api_error!(AccessDenied, "A signed request needs a valid Date or x-amz-date header."))?;
     let skew = seconds(call.now()).duration_since(date).unwrap_or_else(|ahead| ahead.duration());
-    if skew <= MAX_SKEW {
-        Ok(())
-    } else {
-        Err(api_error!(RequestTimeTooSkewed, "The request time differs from the node's time by more than 15 minutes. Check both clocks."))
-    }
+    if skew <= MAX_SKEW { Ok(()) } else { Err(too_skewed()) }
 }

@@ -28,6 +28,8 @@ pub enum Unreadiness {
     DiskHangs,
     /// Its disk has no room for records.
     BehindFullDisk,
+    /// Its clock is too far from the network's time for the signatures of S3.
+    WrongClock,
     /// It gives no space.
     Draining,
     /// It is about to stop.
@@ -52,6 +54,7 @@ impl Unreadiness {
             Self::StoreFailed => "not-ready",
             Self::DiskHangs => "disk-hangs",
             Self::BehindFullDisk => "behind-full-disk",
+            Self::WrongClock => "wrong-clock",
             Self::Draining => "draining",
             Self::Stopping => "stopping",
             Self::NoMajority => "no-majority",

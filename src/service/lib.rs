@@ -113,6 +113,12 @@ impl Service {
         self.driver.now()
     }
 
+    /// The time on this node's own clock, if that is known to be more than a second off.
+    pub fn wrong_clock(&self) -> Option<WallTime> {
+        let (time, own) = self.driver.network_time();
+        (time.correct(own) != own).then_some(own.wall)
+    }
+
     /// Returns a function that each worker calls on its own thread to get its instance. `tasks` finishes the writes of
     /// clients that have disconnected.
     pub fn factory(store: Store, driver: Handle, settings: Settings, tasks: Tasks) -> impl Fn() -> Self + Clone + Send {

@@ -19,6 +19,9 @@ use crate::{Error, Service};
 /// A disk that takes longer for one write or read counts as hanging. A guess: a busy one needs a second or two.
 const MAX_DISK_DELAY: Duration = Duration::from_secs(10);
 
+/// A node whose clock is further off can check no signature of an S3 client.
+const MAX_CLOCK_ERROR: Duration = Duration::from_mins(15);
+
 /// What the readiness of a node depends on.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Signs {
@@ -32,6 +35,7 @@ pub(crate) struct Signs {
     is_unreachable: bool,
     /// Its links to all other members drop large messages.
     is_stalled: bool,
+    has_wrong_clock: bool,
     is_unconfirmed: bool,
     is_hanging: bool,
     is_full: bool,
@@ -80,7 +84,9 @@ impl Signs {
         let signs = service.driver.look(move |node, now| Self::of(node, now, uptime)).await??;
         let is_unconfirmed = service.settings.unconfirmed.check().is_err();
         let is_stalled = service.links.are_all_stalled();
-        Ok(Self { is_unconfirmed, is_stalled, is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
+        let has_wrong_clock =
+            service.wrong_clock().is_some_and(|clock| Duration::from_millis(clock.0.abs_diff(service.now().0)) > MAX_CLOCK_ERROR);
+        Ok(Self { has_wrong_clock, is_unconfirmed, is_stalled, is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
     }
 
     /// Why the records of a node that is past its start may be outdated; `None` if nothing suggests that.
@@ -135,6 +141,11 @@ impl Signs {
             (Unreadiness::BehindFullDisk, "The disk of this node is too full to apply new writes, so its data may be outdated.")
         } else if self.is_unconfirmed {
             return Some((Unreadiness::Restored, Error::Unconfirmed.describe().2));
+        } else if self.has_wrong_clock {
+            (
+                Unreadiness::WrongClock,
+                "The clock of this node is more than 15 minutes off, so it cannot check the signatures of S3 clients.",
+            )
         } else if is_behind {
             (Unreadiness::CatchingUp, "This node is catching up with the others.")
         } else if self.awaits_call {

@@ -44,7 +44,7 @@ pub(super) async fn check(client: &Client) -> Finding {
             );
             Finding::fault(CHECK, detail, remedy)
         }
-        U::NotAdmittedYet | U::Refused | U::Unreachable | U::LinksStalled | U::NoMajority | U::Other => {
+        U::NotAdmittedYet | U::Refused | U::Unreachable | U::LinksStalled | U::WrongClock | U::NoMajority | U::Other => {
             Finding::fault(CHECK, detail, "see the other checks and the node's log")
         }
     }
@@ -66,6 +66,7 @@ pub(super) fn of_members<'a>(known: &'a Members, map: &'a Map) -> impl Iterator<
             U::DiskHangs => "its disk hangs",
             U::BehindFullDisk => "its disk is too full to apply new writes",
             U::LinksStalled => "its links drop large packets",
+            U::WrongClock => "its clock is wrong",
             U::Refused => "other members refuse it",
             U::CatchingUp | U::NotAdmittedYet | U::Unreachable | U::Restored | U::Draining | U::Stopping | U::NoMajority | U::Other => {
                 return None;
