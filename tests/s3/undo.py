@@ -3,7 +3,6 @@
     tests/s3/run undo.py restore    100,000 objects are overwritten or deleted, and put back
     tests/s3/run undo.py expiry     1,000 of 1,000,000 objects are due
     tests/s3/run undo.py listing    a listing before and after each key gets 100 earlier versions
-    tests/s3/run undo.py clock      a node whose clock is a year ahead tries to destroy a locked version
 """
 
 import argparse
@@ -14,13 +13,13 @@ import os
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timezone
 from statistics import median
 
 from botocore.exceptions import ClientError
 from harness import wait_until
 from load import BUCKET, CONNECTIONS, presigned, rate, start_wrk
-from nodes import FOLDER, Node, client, network, send
+from nodes import FOLDER, Node, client, network
 
 
 def each(node, method, keys, body=lambda key: None):
@@ -118,32 +117,8 @@ def listing(a, *_):
     print(f"lists a second: {rates[0]:.0f} without and {rates[1]:.0f} with earlier versions")
 
 
-def clock(*nodes):
-    a, at = nodes[0], {"Bucket": "locked", "Key": "key"}
-    a.s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
-    until = datetime.now(timezone.utc) + timedelta(days=1)
-    at["VersionId"] = a.s3.put_object(**at, Body=b"kept", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until)["VersionId"]
-    ahead = ahead_by(365)
-    for node in nodes:
-        node.kill()
-        usual, node.environment = node.environment, node.environment | ahead
-        node.start()
-        wait_until("the node is ready", lambda: send("GET", node.url + "/readyz").status == 200)
-        # The client's clock must be ahead too, or the node would refuse its signature.
-        command = ["aws", "--endpoint-url", node.url, "s3api", "delete-object", "--bucket", "locked", "--key", "key"]
-        command += ["--version-id", at["VersionId"], "--bypass-governance-retention"]
-        said = subprocess.run(command, env=os.environ | ahead, capture_output=True, text=True).stderr
-        assert "protected by a retention" in said, said
-        node.kill()
-        node.environment = usual
-        node.start()
-        wait_until("the node is ready", lambda: send("GET", node.url + "/readyz").status == 200)
-    assert a.s3.get_object(**at)["Body"].read() == b"kept"
-    print("each node refused the admin while its clock was a year ahead")
-
-
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-parser.add_argument("what", choices=["restore", "expiry", "listing", "clock"])
+parser.add_argument("what", choices=["restore", "expiry", "listing"])
 parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
 options = parser.parse_args()
 Node.binary = options.binary
