@@ -32,7 +32,7 @@ use actix_rt::net::ActixStream;
 use actix_service::Service;
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::{PayloadError, SendRequestError};
-use awc::http::header::{CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
+use awc::http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderValue, UPGRADE};
 use awc::http::{Method, StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
@@ -48,7 +48,7 @@ use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
 use gossip_cdn_server::problem;
 use gossip_cdn_store::{Identity, Store};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use self::clients::Clients;
 pub(crate) use self::connector::Dialer;
@@ -197,7 +197,7 @@ pub async fn public_invitation(address: &str) -> Option<Result<Invitation, Strin
     Some(Ok(invitation))
 }
 
-/// Posts a message and returns the body of a 200. Sending, waiting and reading take at most `time_limit` together.
+/// Posts a message and returns the body of a 200. See [`send`] for the time limit.
 async fn post(request: ClientRequest, json: Bytes, time_limit: Duration) -> Result<Bytes, CallError> {
     // Otherwise awc names the encoding that it takes, in 27 bytes of each call.
     let (url, request) = (request.get_uri().clone(), request.content_type("application/json").no_decompress());
@@ -249,25 +249,35 @@ struct Answered {
 
 /// Sends a request and reads its answer, whose body has at most `most` bytes. If a refusal has an unreadable body, its
 /// status is enough.
+///
+/// The time limit grows with the length of both bodies. Otherwise a large call over a slow link would fail, be repeated,
+/// and never get through.
 async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: usize) -> Result<Answered, CallError> {
-    let sending = async {
-        let mut answer = request.timeout(time_limit).send_body(body).await.map_err(|fault| {
-            tracing::debug!("a request to another node got no response: {fault}");
-            another_node(&fault).map_or(CallError::Unreachable, CallError::AnotherNode)
-        })?;
-        if let Some(error) = incompatibility(answer.status(), answer.headers().get(UPGRADE)) {
-            return Err(CallError::Incompatible(error));
-        }
-        let (status, content_type) = (answer.status(), answer.headers().get(CONTENT_TYPE).cloned());
-        let body = match answer.body().limit(most).await {
-            Ok(body) => body,
-            Err(_) if status != StatusCode::OK => Bytes::new(),
-            Err(PayloadError::Overflow) => return Err(CallError::Malformed(format!("the response is larger than {most} bytes"))),
-            Err(fault) => return Err(CallError::Malformed(format!("the response was truncated: {fault}"))),
-        };
-        Ok(Answered { status, content_type, body })
+    let time_limit = time_limit + transfer_time(body.len());
+    let deadline = Instant::now() + time_limit;
+    let sent = timeout_at(deadline, request.timeout(time_limit).send_body(body)).await.map_err(|_| CallError::Unreachable)?;
+    let mut answer = sent.map_err(|fault| {
+        tracing::debug!("a request to another node got no response: {fault}");
+        another_node(&fault).map_or(CallError::Unreachable, CallError::AnotherNode)
+    })?;
+    if let Some(error) = incompatibility(answer.status(), answer.headers().get(UPGRADE)) {
+        return Err(CallError::Incompatible(error));
+    }
+    let (status, content_type) = (answer.status(), answer.headers().get(CONTENT_TYPE).cloned());
+    let length = answer.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(0);
+    let reading = timeout_at(deadline + transfer_time(most.min(length)), answer.body().limit(most));
+    let body = match reading.await.map_err(|_| CallError::Unreachable)? {
+        Ok(body) => body,
+        Err(_) if status != StatusCode::OK => Bytes::new(),
+        Err(PayloadError::Overflow) => return Err(CallError::Malformed(format!("the response is larger than {most} bytes"))),
+        Err(fault) => return Err(CallError::Malformed(format!("the response was truncated: {fault}"))),
     };
-    tokio::time::timeout(time_limit, sending).await.unwrap_or(Err(CallError::Unreachable))
+    Ok(Answered { status, content_type, body })
+}
+
+/// How long so many bytes take on the slowest link that nodes work with.
+fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 * 1000 / transfers::SLOWEST)
 }
 
 /// The version of a node that refuses this node's version.

@@ -48,7 +48,7 @@ use crate::relays::Routes;
 const IDLE: Duration = Duration::from_secs(10);
 /// The lowest speed of a transfer, in bytes a second. A guess: a quarter of the slowest link that a node of a blob
 /// network could live on.
-const SLOWEST: u64 = 64 << 10;
+pub(super) const SLOWEST: u64 = 64 << 10;
 /// The time that any transfer gets in addition: for distance, and for a holder that is busy at first.
 const GRACE: Duration = Duration::from_secs(30);
 /// How often to log that there is no room.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use gossip_cdn_cluster::{Answer, Events, Node, Server, bootstrap, eventually};
 use serde_json::Value;
 
+use super::transfers::Road;
+
 /// Starts a bootstrap node and nodes, and waits until all vote. The bootstrap node names the first one founder of the
 /// history.
 fn founded(count: usize) -> (Vec<Node>, Server, tempfile::TempDir) {
@@ -98,6 +100,20 @@ fn many_messages_that_grow_on_their_way_are_delivered_too_and_learned_by_a_newco
     };
     nodes.iter().for_each(await_all);
     await_all(&Node::joined(&bootstrap));
+}
+
+/// A page of the history takes longer on this link than a small call may.
+#[test]
+fn large_messages_reach_a_newcomer_over_a_slow_link() {
+    let road = Road::new();
+    let (first, newcomer) = (road.node(), Node::alone());
+    eventually("a write has founded the history", || first.put("/app/key", b"x").status < 300);
+    for _ in 0..3 {
+        assert_eq!(say(&first, &"\0".repeat(64 << 10), "?wait=delivered").status, 201);
+    }
+    road.narrow(150_000);
+    first.introduce(&newcomer);
+    eventually("the newcomer has them", || newcomer.status()["history"]["messages"].as_u64() >= Some(3));
 }
 
 #[test]
