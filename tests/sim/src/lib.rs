@@ -48,4 +48,4 @@ pub use meter::Report;
 pub use network::Latency;
 pub use plant::Plant;
 pub use report::{Outcome, simulate};
-pub use world::{Model, Settings, World};
+pub use world::{Model, Scenario, Settings, World};

@@ -11,7 +11,7 @@ use gossip_cdn_sim::plant::ENOUGH;
 use gossip_cdn_sim::report::{summary, swarm};
 use gossip_cdn_sim::story::STORIES;
 use gossip_cdn_sim::traps::TRAPS;
-use gossip_cdn_sim::{Plant, Report, Settings, hostile};
+use gossip_cdn_sim::{Plant, Report, Scenario, Settings, hostile};
 
 /// Simulates networks of Gossip CDN nodes with every fault, and checks that nothing is lost.
 #[derive(Debug, Parser)]
@@ -46,6 +46,9 @@ struct Arguments {
     /// Keep 1 to 3 copies of each payload, with every fault on, while disks fill and nodes are drained.
     #[arg(long)]
     placement: bool,
+    /// A scenario in a bucket with versions and locks, instead of random faults.
+    #[arg(long, conflicts_with_all = ["locks", "strong", "owners", "placement"])]
+    scenario: Option<Scenario>,
     /// A bug to plant, to see that it is caught.
     #[arg(long)]
     plant: Option<Plant>,
@@ -195,6 +198,9 @@ impl Arguments {
         if self.owners {
             replay += " --owners";
         }
+        if let Some(scenario) = self.scenario {
+            replay += &format!(" --scenario {scenario:?}").to_lowercase();
+        }
         if let Some(plant) = self.plant {
             replay += &format!(" --plant {plant}");
         }
@@ -225,6 +231,7 @@ fn main() -> io::Result<ExitCode> {
         strong: arguments.strong,
         owners: arguments.owners,
         placement: arguments.placement,
+        scenario: arguments.scenario,
         plant: arguments.plant,
         trace: arguments.trace,
         weigh: arguments.report,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::faults::{Plan, Tally};
 use crate::meter::Report;
-use crate::world::{Settings, World};
+use crate::world::{Scenario, Settings, World};
 
 /// How often the rarer things have happened to strong buckets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,6 +55,7 @@ pub struct Outcome {
 /// Runs one seed.
 pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
     let plan = |rng: &mut _| match settings {
+        Settings { scenario: Some(_), .. } => Plan::calm(),
         Settings { strong: true, .. } => Plan::draw_for_strong(rng, settings.owners),
         Settings { locks: true, .. } => Plan::draw_for_locks(rng),
         Settings { owners: true, .. } => Plan::draw_for_owners(rng),
@@ -62,6 +63,9 @@ pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
         Settings { .. } => Plan::draw(rng),
     };
     let life = match settings {
+        Settings { scenario: Some(Scenario::Versions), .. } => World::swarm_versions,
+        Settings { scenario: Some(Scenario::Conflicts), .. } => World::swarm_conflicts,
+        Settings { scenario: Some(Scenario::Clocks), .. } => World::swarm_clocks,
         Settings { strong: true, .. } => World::swarm_strong,
         Settings { placement: true, .. } => World::swarm_with_placement,
         Settings { .. } => World::swarm,

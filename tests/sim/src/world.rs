@@ -34,7 +34,7 @@ mod versions;
 
 pub use buckets::Found;
 pub use folders::Again;
-pub use model::{Model, Settings};
+pub use model::{Model, Scenario, Settings};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -4,6 +4,17 @@ use crate::faults::Cpu;
 use crate::network::Latency;
 use crate::plant::Plant;
 
+/// The scenarios in a bucket with versions and locks.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum Scenario {
+    /// Nodes crash, are cut off or fall behind.
+    Versions,
+    /// Clients write to both sides of a recovery.
+    Conflicts,
+    /// One clock jumps by 400 days.
+    Clocks,
+}
+
 /// How to run a seed.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -21,6 +32,8 @@ pub struct Settings {
     pub strong: bool,
     /// Whether each payload is kept by only some nodes. Every kind of fault is on then.
     pub placement: bool,
+    /// A scenario with faults of its own, which runs instead of a random plan.
+    pub scenario: Option<Scenario>,
     /// A bug to plant.
     pub plant: Option<Plant>,
     /// Whether to record a transcript.
@@ -39,6 +52,7 @@ impl Default for Settings {
             locks: false,
             strong: false,
             placement: false,
+            scenario: None,
             plant: None,
             trace: false,
             weigh: false,
