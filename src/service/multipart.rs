@@ -121,6 +121,7 @@ impl MultipartUploads {
         checksum: Option<(Algorithm, ChecksumType)>,
         begun: WallTime,
     ) -> Result<UploadId, Error> {
+        let is_undated = self.blobs.driver.reached_time().is_none();
         self.blobs.check_accepted().await?;
         self.blobs.check_place(0).await?;
         let charged_to = match client {
@@ -131,7 +132,7 @@ impl MultipartUploads {
         let freshness = Freshness::latest();
         self.blobs.barriers.before_read(&freshness, Resource::Bucket(&object.bucket)).await?;
         let incarnation = self.buckets.incarnation(&self.buckets.find(&freshness, &object.bucket).await?).await?;
-        let plan = Plan { object, media_type, begun, charged_to, incarnation, checksum };
+        let plan = Plan { object, media_type, begun, is_undated, charged_to, incarnation, checksum };
         let random: [u8; 10] = clock::random_bytes().map_err(Error::internal)?;
         let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &random).into_uuid();
         let permits = Arc::clone(self.permits().await.map_err(upload_error)?);

@@ -316,7 +316,18 @@ mod tests {
         let (upload, begun) = (fixture.store.multipart(Uuid::from_u128(1)), WallTime(1));
         let object = Object::new("app", "a");
         let incarnation = Incarnation(1);
-        upload.begin(Plan { object, media_type: "text/plain".into(), begun, charged_to: None, incarnation, checksum: None }).await.unwrap();
+        upload
+            .begin(Plan {
+                object,
+                media_type: "text/plain".into(),
+                begun,
+                is_undated: false,
+                charged_to: None,
+                incarnation,
+                checksum: None,
+            })
+            .await
+            .unwrap();
         for (number, size) in [(1, 100), (2, 20), (1, 3)] {
             let part = upload.write_part(number, None).await.unwrap().write(&vec![0; size]).await.unwrap();
             part.finish(begun, Digests::default()).await.unwrap();

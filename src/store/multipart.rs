@@ -56,6 +56,9 @@ pub struct Plan {
     pub media_type: String,
     /// When it began.
     pub begun: WallTime,
+    /// Whether the network's time was unknown then, so that [`Self::begun`] may be wrong.
+    #[serde(default)]
+    pub is_undated: bool,
     /// Whose share of the limit on unfinished uploads it uses; `None` at an open node.
     pub charged_to: Option<ChargedKey>,
     /// Distinguishes its bucket from later buckets of the same name.

@@ -12,13 +12,13 @@ BUCKET = "checked"
 
 
 class Client(Connection):
-    def __init__(self, authority, timeout, key=(KEY, SECRET)):
+    def __init__(self, authority, timeout, key=(KEY, SECRET), clock=time.time):
         super().__init__(authority, timeout)
-        self._key = key
+        self._key, self._clock = key, clock
 
     def s3(self, method, key="", body=None, headers=(), query=(), streams=False):
         """Sends a request for a key of the bucket, with a signature of version 4."""
-        path, date = f"/{BUCKET}/{key}".rstrip("/"), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        path, date = f"/{BUCKET}/{key}".rstrip("/"), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self._clock()))
         query = urlencode(sorted(dict(query).items()), quote_via=quote)
         headers = {"host": self.authority, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": date, **dict(headers)}
         names, scope = ";".join(sorted(headers)), f"{date[:8]}/us-east-1/s3/aws4_request"

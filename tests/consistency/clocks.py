@@ -14,7 +14,7 @@ import time
 from datetime import datetime, timezone
 from email.utils import parsedate_to_datetime
 
-from client import BUCKET
+from client import BUCKET, Client
 from cluster import Cluster, argument_parser, wait_until
 from harness import Connection, expect
 from network import Network
@@ -156,6 +156,26 @@ def run(cluster, folder, offset, is_coordinator, is_from_start):
     print(f"{offset // DAY:+} days at {where}, {when}: dates and locks {each.check_versions():.1f} s off, expiry {expiry:.1f} s")
 
 
+def run_without_network_time(cluster):
+    """One voter is down, and one of the two others is behind. What that one writes must not expire early."""
+    right, wrong, absent = cluster.nodes
+    absent.stop()
+    wrong.set_clock(-JUMP)
+    wait_until("the time is unknown", lambda: wrong.status()["time"]["source"] == "unknown")
+    expect(wrong.request("PUT", f"/{BUCKET}/refused", "bytes", check=False).status == 503, "a retention has begun")
+    lasting, brief = (json.loads(native(wrong, "POST", f"/blobs?expires={life}", b"x").body)["id"] for life in ("1d", "3s"))
+    late = Client(wrong.authority, 30, clock=lambda: time.time() - JUMP)
+    multipart = {"uploadId": late.s3("POST", "undated", query={"uploads": ""}).elements("UploadId")[0]}
+    wrong.set_clock(0)
+    absent.start()
+    # The first sweep of the multipart uploads follows a start.
+    restart(wrong)
+    wait_until("the brief blob expires", lambda: native(right, "GET", f"/blobs/{brief}").status != 200)
+    expect(native(right, "GET", f"/blobs/{lasting}").status == 200, "a blob has expired early")
+    expect(wrong.client().s3("GET", "undated", query=multipart).status == 200, "an upload has ended early")
+    print("without the network's time no retention began, and nothing that was written then expired early")
+
+
 def main():
     options = argument_parser(__doc__, "debug").parse_args()
     with Cluster(Network().add_hosts(3), options.binary, has_fake_clocks=True) as cluster:
@@ -165,6 +185,7 @@ def main():
             expect(answer.status == 200, answer)
         for number, case in enumerate(itertools.product([JUMP, -JUMP], [True, False], [False, True])):
             run(cluster, f"round{number}", *case)
+        run_without_network_time(cluster)
 
 
 main()

@@ -286,7 +286,7 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     let arrived = Arrived { stored, media_type: detector.media_type(), kind, author };
     let written = match bucket {
         Some(bucket) => vec![service.buckets.put(arrived, options, bucket).await?],
-        None => service.blobs.publish(target.blob, vec![arrived], options).await?,
+        None => publish(upload, target.blob, vec![arrived], options).await?,
     };
     answer(upload, &written).await
 }
@@ -315,8 +315,19 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     if arrived.is_empty() {
         return Err(Error::Invalid("no-file", "The form contains no file. At least one part must have a file name.".to_owned()));
     }
-    let written = service.blobs.publish(None, arrived, options).await?;
+    let written = publish(upload, None, arrived, options).await?;
     answer(upload, &written).await
+}
+
+/// Publishes blobs. Their lifetime begins now, because the upload may have been long, or the time unknown at its start.
+async fn publish(upload: &Upload, blob: Option<BlobId>, mut arrived: Vec<Arrived>, options: WriteOptions) -> Result<Vec<Written>, Error> {
+    let expires = upload.query.expires(upload.service.now())?;
+    for each in &mut arrived {
+        if let PayloadKind::Blob(blob) = &mut each.kind {
+            blob.expires = expires;
+        }
+    }
+    upload.service.blobs.publish(blob, arrived, options).await
 }
 
 /// Receives every file of a form; other fields are read and dropped. Each file gets the fields of `unnamed`.

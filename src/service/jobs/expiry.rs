@@ -81,7 +81,8 @@ impl Sweep<'_> {
     /// Deletes what is due. Returns what to examine when.
     async fn examine(&self, subject: &Subject) -> Result<NextTasks, Error> {
         let (owner, bucket, key) = match subject {
-            Subject::Blob(blob) => return Ok(Vec::from_iter(self.examine_blob(*blob).await?.map(|due| (due, subject.clone())))),
+            Subject::Blob(blob) => return self.examine_blob(*blob, None).await,
+            Subject::UndatedBlob(blob, sighting) => return self.examine_blob(*blob, Some(*sighting)).await,
             Subject::Conflict(blob) => return Ok(Vec::from_iter(self.resolve(*blob).await?.map(|due| (due, subject.clone())))),
             Subject::Key(owner, bucket, key) | Subject::KeysAfter(owner, bucket, key) | Subject::UndatedKey(owner, bucket, key, _) => {
                 (*owner, bucket, key)
@@ -135,21 +136,25 @@ impl Sweep<'_> {
         Ok(Some(self.later()))
     }
 
-    /// Deletes a blob if all its live versions have expired. Returns when to look again.
-    async fn examine_blob(&self, blob: BlobId) -> Result<Option<WallTime>, Error> {
+    /// Deletes a blob if all its live versions have expired.
+    async fn examine_blob(&self, blob: BlobId, earlier: Option<Sighting>) -> Result<NextTasks, Error> {
         self.service.blobs.counts.expiry_reads.inc();
         let record = self.service.store.blob(blob)?.unwrap_or_default();
+        let newest = record.versions().iter().filter(|version| !version.date().is_confirmed).map(|version| version.stamp).max();
+        let sighting =
+            newest.map(|newest| earlier.filter(|earlier| earlier.newest == newest).unwrap_or(Sighting { newest, time: self.now }));
         let is_own = blob.owner().is_none_or(|owner| owner == self.service.buckets.owner);
-        let times: Option<Vec<_>> = record.versions().iter().map(Version::expires).collect();
+        let times: Option<Vec<_>> = record.versions().iter().map(|version| expiry_of(version, sighting)).collect();
         let (Some(due), Some(winner), true) = (times.and_then(|times| times.into_iter().max()), record.winner(), is_own) else {
-            return Ok(None);
+            return Ok(vec![]);
         };
         if due > self.now || !self.is_in_charge {
-            return Ok(Some(if due > self.now { due } else { self.later() }));
+            let subject = sighting.map_or(Subject::Blob(blob), |sighting| Subject::UndatedBlob(blob, sighting));
+            return Ok(vec![(if due > self.now { due } else { self.later() }, subject)]);
         }
         self.service.blobs.delete(&Principal::Admin, blob, &if_unchanged(winner.stamp)).await?;
         self.service.blobs.counts.expired.inc();
-        Ok(None)
+        Ok(vec![])
     }
 
     /// Deletes the versions of a key that are due. Returns when to look again, apart from changes of the key, and the
@@ -218,6 +223,13 @@ fn start_of(version: &ListedObject, sighting: Option<Sighting>, now: WallTime) -
         return version.date.time;
     }
     sighting.filter(|sighting| version.stamp <= sighting.newest).map_or(now, |sighting| sighting.time)
+}
+
+/// When a version of a blob expires. If its date is unconfirmed, its lifetime counts from the sighting.
+fn expiry_of(version: &Version, sighting: Option<Sighting>) -> Option<WallTime> {
+    let (expires, date) = (version.expires()?, version.date());
+    let from_sighting = |sighting: Sighting| WallTime(sighting.time.0.saturating_add(expires.0.saturating_sub(date.time.0)));
+    Some(sighting.filter(|_| !date.is_confirmed).map_or(expires, from_sighting))
 }
 
 #[cfg(test)]

@@ -208,8 +208,15 @@ mod tests {
 
     async fn begin(fixture: &Fixture) -> Multipart {
         let (upload, object) = (fixture.store.multipart(Uuid::from_u128(1)), Object::new("app", "a"));
-        let plan =
-            Plan { object, media_type: "a/b".into(), begun: WallTime(1), charged_to: None, incarnation: Incarnation(1), checksum: None };
+        let plan = Plan {
+            object,
+            media_type: "a/b".into(),
+            begun: WallTime(1),
+            is_undated: false,
+            charged_to: None,
+            incarnation: Incarnation(1),
+            checksum: None,
+        };
         upload.begin(plan).await.unwrap();
         upload
     }

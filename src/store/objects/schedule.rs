@@ -26,6 +26,8 @@ use crate::{Store, reading, tables};
 pub enum Subject {
     /// A blob outside buckets.
     Blob(BlobId),
+    /// The same, if it has versions with unconfirmed dates.
+    UndatedBlob(BlobId, Sighting),
     /// A record that has a losing version to archive.
     Conflict(BlobId),
     /// The versions of a key, by owner, bucket and key.
@@ -36,12 +38,12 @@ pub enum Subject {
     UndatedKey(OwnerId, String, String, Sighting),
 }
 
-/// When this node first examined the versions of a key that have unconfirmed dates. Their periods count from then.
+/// When this node first examined the versions of a key or a blob that have unconfirmed dates. Their periods count from then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Sighting {
     /// The stamp of the newest of these versions.
     pub newest: Stamp,
-    /// The next midnight after that examination, in the network's time. So equal tasks of one day are one row.
+    /// The network's time then. For a key it is the next midnight, so that equal tasks of one day are one row.
     pub time: WallTime,
 }
 
@@ -84,7 +86,7 @@ pub(crate) fn note(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new: 
     let before = old.and_then(Record::winner).map(|before| &before.content);
     let place = winner.content.place().or_else(|| before?.place());
     let (due, subject) = match (winner.expires(), place.zip(blob.owner())) {
-        (Some(due), _) => (due, Subject::Blob(blob)),
+        (Some(due), _) => (if winner.date().is_confirmed { due } else { WallTime(0) }, Subject::Blob(blob)),
         (None, Some(((bucket, ""), owner))) => {
             let Some(rules) = winner.content.bucket().map(|settings| &settings.config.lifecycle) else { return Ok(()) };
             if rules.is_empty() || before.and_then(|before| before.bucket()).is_some_and(|before| before.config.lifecycle == *rules) {
