@@ -9,6 +9,7 @@ import base64
 import hashlib
 import itertools
 import json
+import random
 import signal
 import time
 from datetime import datetime, timezone
@@ -176,9 +177,27 @@ def run_without_network_time(cluster):
     print("without the network's time no retention began, and nothing that was written then expired early")
 
 
+def run_alone(node):
+    """A single node cannot know the time, but it notices a jump."""
+    for _ in range(5):
+        blob = json.loads(native(node, "POST", "/blobs?expires=1h", b"x").body)["id"]
+        time.sleep(random.random())
+        node.set_clock(JUMP)
+        wait_until("doctor warns of the jump", lambda: "has jumped" in node.command("doctor").stdout)
+        time.sleep(2)
+        expect(native(node, "GET", f"/blobs/{blob}").status == 200, "a blob has expired after the jump")
+        node.stop()
+        node.set_clock(0)
+        node.start()
+    print("a single node has let nothing expire after a jump")
+
+
 def main():
     options = argument_parser(__doc__, "debug").parse_args()
-    with Cluster(Network().add_hosts(3), options.binary, has_fake_clocks=True) as cluster:
+    network = Network()
+    with Cluster(network.add_hosts(1), options.binary, has_fake_clocks=True) as cluster:
+        run_alone(*cluster.nodes)
+    with Cluster(network.add_hosts(3), options.binary, has_fake_clocks=True) as cluster:
         for name, xml in SETTINGS.items():
             digest = base64.b64encode(hashlib.md5(xml.encode()).digest()).decode()
             answer = cluster.nodes[0].client().s3("PUT", body=xml, headers={"content-md5": digest}, query={name: ""})

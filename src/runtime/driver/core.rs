@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::event_log::EventLog;
-use super::outlets::{Outlets, Published};
+use super::outlets::{KnownTime, Outlets, Published};
 use super::persists::{Persists, Writing};
 
 /// How long the driver sleeps at most while the core has no deadline.
@@ -188,7 +188,9 @@ impl Core {
 
     pub(super) fn handle(&mut self, input: Input) {
         let mut outputs = std::mem::take(&mut self.outputs);
-        self.node.handle(self.clock.now(), input, &mut outputs);
+        let now = self.clock.now();
+        self.node.handle(now, input, &mut outputs);
+        self.publish_time(now);
         self.perform_all(outputs);
     }
 
@@ -207,7 +209,7 @@ impl Core {
     }
 
     fn publish(&self, outputs: &[Output]) {
-        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, time } = &*self.outlets.published;
+        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, time: _ } = &*self.outlets.published;
         is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         is_accepted.store(self.node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
         is_called.store(self.node.reachability().is_called(), Ordering::Relaxed);
@@ -217,10 +219,18 @@ impl Core {
         }
         needs_no_barrier.store(self.node.needs_no_barrier(), Ordering::SeqCst);
         early_versions.store(self.node.counters().early_versions, Ordering::SeqCst);
-        let known = time.read().map(|(known, _)| known);
-        if known != Some(self.node.network_time()) {
-            log_time(known.unwrap_or_default(), self.node.network_time());
-            *time.write() = Some((self.node.network_time(), self.clock));
+    }
+
+    /// Publishes what the core has made of the clocks at an input, when they showed `own`.
+    fn publish_time(&self, own: Now) {
+        let (published, time) = (&self.outlets.published.time, self.node.network_time());
+        let known = *published.read();
+        let before = known.map(|known| known.time);
+        if before != Some(time) {
+            log_time(before.unwrap_or_default(), time);
+        }
+        if known.is_none_or(|known| known.time != time || known.is_outdated(own)) {
+            *published.write() = Some(KnownTime { time, clock: self.clock, own });
         }
     }
 

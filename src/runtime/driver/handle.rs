@@ -104,8 +104,10 @@ impl Handle {
 
     /// What the core knows of the network's time, and what this node's own clocks show.
     pub fn network_time(&self) -> (NetworkTime, Now) {
-        let (time, clock) = self.published.time.read().unwrap_or_else(|| (NetworkTime::Measuring(None), Clock::new()));
-        (time, clock.now())
+        let Some(known) = *self.published.time.read() else { return (NetworkTime::Measuring(None), Clock::new().now()) };
+        let own = known.clock.now();
+        // The core notices a jump only with its next input, and nothing may expire by the new time before that.
+        (if known.time == NetworkTime::Own && known.is_outdated(own) { NetworkTime::Measuring(None) } else { known.time }, own)
     }
 
     /// The network's time or, without that, the time on this node's clock. Credentials and dates use it.

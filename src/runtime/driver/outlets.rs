@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use gossip_cdn_platform::clock::Clock;
-use gossip_cdn_protocol::NetworkTime;
+use gossip_cdn_protocol::model::time::{NetworkTime, Now, TOLERANCE};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -35,8 +35,24 @@ pub(super) struct Published {
     pub(super) needs_no_barrier: AtomicBool,
     /// See [`super::Handle::early_versions`].
     pub(super) early_versions: AtomicU64,
-    /// The network's time, with the clock to whose instants it refers. `None` until the core's first input.
-    pub(super) time: RwLock<Option<(NetworkTime, Clock)>>,
+    /// `None` until the core's first input.
+    pub(super) time: RwLock<Option<KnownTime>>,
+}
+
+/// What the core knew of the time at one of its inputs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KnownTime {
+    pub(super) time: NetworkTime,
+    /// The core's clock, and what it showed at that input.
+    pub(super) clock: Clock,
+    pub(super) own: Now,
+}
+
+impl KnownTime {
+    /// Whether the wall clock has been set since then, if the clock shows `own` now.
+    pub(super) fn is_outdated(&self, own: Now) -> bool {
+        self.own.wall_at(own.instant).0.abs_diff(own.wall.0) > TOLERANCE
+    }
 }
 
 /// How many changes of the log the core asked the disk for, and how many of them are durable or have
