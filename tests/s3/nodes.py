@@ -1,6 +1,7 @@
 """Real nodes on free ports, and S3 clients for them. Everything ends with the process."""
 
 import functools
+import glob
 import http.client
 import os
 import ssl
@@ -64,6 +65,11 @@ def client(url, key=KEY, secret=SECRET, **config):
     config = Config(**{"signature_version": "s3v4", "retries": {"total_max_attempts": 1}, **config})
     credentials = {"aws_access_key_id": key, "aws_secret_access_key": secret}
     return boto3.client("s3", endpoint_url=url, verify=False, config=config, **credentials)
+
+
+def ahead_by(days):
+    """The environment in which a program's clock is so many days ahead."""
+    return {"LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0], "FAKETIME": f"+{days}d", "DONT_FAKE_MONOTONIC": "1"}
 
 
 class Node(harness.Node):

@@ -3,11 +3,12 @@
 import base64
 import hashlib
 import os
+import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import wait_until
-from nodes import MIB, Node, WithBucket, signed
+from nodes import MIB, Node, WithBucket, ahead_by, signed
 
 LARGE = os.urandom(5 * MIB)
 
@@ -127,8 +128,13 @@ class Multipart(WithBucket):
     def test_an_upload_without_a_part_for_a_week_is_removed(self):
         self.alone()
         self.begin()
-        os.utime(self.folder, (0, 0))
-        self.begin()
-        self.a.kill()
-        self.a.start()
-        wait_until("only the new upload is listed", lambda: self.uploads() == [self.upload["UploadId"]])
+        # libfaketime leaves files behind if its process is killed.
+        self.addCleanup(self.a.stop, signal.SIGTERM)
+        for days in 6, 8:
+            self.assertTrue(self.folder.exists())
+            self.a.stop(signal.SIGTERM)
+            self.a.environment |= ahead_by(days)
+            self.a.start()
+            # The first sweep follows the start.
+            wait_until("the node has run for a while", lambda: self.a.status()["uptime"] >= 2)
+        wait_until("the upload is removed", lambda: not self.folder.exists())

@@ -6,7 +6,6 @@
 """
 
 import argparse
-import glob
 import hashlib
 import http.client
 import os
@@ -19,7 +18,7 @@ from statistics import median
 from botocore.exceptions import ClientError
 from harness import wait_until
 from load import BUCKET, CONNECTIONS, presigned, rate, start_wrk
-from nodes import FOLDER, Node, client, network
+from nodes import FOLDER, Node, ahead_by, client, network
 
 
 def each(node, method, keys, body=lambda key: None):
@@ -68,11 +67,6 @@ def restore(a, b, c):
     print(f"{time.monotonic() - began:.1f} s; new bytes of payloads: {[stored(node) - before for node in (a, b, c)]}", flush=True)
     assert each(b, "GET", keys) == {key: content(key) for key in keys}
     print("all objects have their bytes again")
-
-
-def ahead_by(days):
-    """The environment in which a program's clock is so many days ahead."""
-    return {"LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0], "FAKETIME": f"+{days}d", "DONT_FAKE_MONOTONIC": "1"}
 
 
 def expiry(*nodes):
