@@ -4,7 +4,8 @@ The rounds take turns: the node runs meanwhile, was stopped, was killed, or is t
 catches up. After the random bits, further ones are aimed at each field of a write, wherever the database has it.
 
 No client may get a wrong byte, header, list or absence, and no other node's data may change. A scrub must leave no
-damaged file behind. The node may refuse to start, and then gets its bits back.
+damaged file behind. After two bits in one block of its metadata, or one in its journal, the node may refuse to start
+or to go on. It then gets those bits back.
 """
 
 import hashlib
@@ -12,8 +13,10 @@ import http.server
 import itertools
 import os
 import random
+import re
 import signal
 import threading
+import time
 import uuid
 from collections import Counter
 
@@ -45,10 +48,13 @@ class Origin(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def flip(file, bit):
+def flip(file, bit, only_if=None):
+    """Returns the new value of the byte. With `only_if`, a byte that has another value stays as it is."""
     with open(file, "r+b") as opened:
-        (byte,) = os.pread(opened.fileno(), 1, bit // 8)
-        os.pwrite(opened.fileno(), bytes([byte ^ 1 << bit % 8]), bit // 8)
+        for byte in os.pread(opened.fileno(), 1, bit // 8):
+            if only_if in (None, byte):
+                os.pwrite(opened.fileno(), bytes([byte ^ 1 << bit % 8]), bit // 8)
+                return byte ^ 1 << bit % 8
 
 
 def random_bit(file):
@@ -64,6 +70,8 @@ class Run:
         self.cluster, self.objects, self.tally = cluster, {}, Counter()
         self.victim, self.latecomer, *self.others = cluster.nodes
         self.numbers = itertools.count()
+        # The bits that were flipped in the victim's metadata, each with its file and the byte that it made.
+        self.flipped = []
 
     def write(self, size, key=None):
         """Writes an object through the victim. Returns its key."""
@@ -77,6 +85,7 @@ class Run:
     def is_answered(self, answer, is_right, what):
         if answer.status in REFUSALS:
             self.tally["requests refused"] += 1
+            self.revive_victim()
             return False
         expect(answer.status == 200 and is_right, f"{what} is wrong: {answer.status} {dict(answer.headers)}")
         self.tally["right answers"] += 1
@@ -114,17 +123,33 @@ class Run:
             expect(not any(status["damage"].values()) and not status["misbehaviour"], f"the damage has reached {node}: {status}")
         return self.victim.status()["root"]
 
+    def flip(self, file, bit):
+        byte = flip(file, bit)
+        self.flipped += [(file, bit, byte)] if file.parent == self.victim.data else []
+
+    def start_with_bits_back(self):
+        """Undoes the flips that the node has neither corrected nor overwritten."""
+        while self.flipped:
+            flip(*self.flipped.pop())
+        self.victim.start()
+
+    def revive_victim(self):
+        """Restarts the victim if its store has failed, and does not come back by itself."""
+        for _ in range(10):
+            if b"problem:not-ready" not in self.victim.request("GET", "/readyz", check=False).body:
+                return
+            time.sleep(0.5)
+        self.tally["stores failed"] += 1
+        self.victim.kill()
+        self.start_with_bits_back()
+
     def flip_at_random(self):
-        """Returns the files and the bits."""
-        flipped = []
         # Most bits in the journal of a killed node keep it from starting, and would spoil every such round.
         for place in random.choices(list(PLACES), [8, 1, 4, 2, 2], k=BITS_PER_ROUND):
             files = [file for file in self.victim.data.glob(PLACES[place]) if file.read_bytes().strip(b"\0")]
             file = random.choice(files or [self.victim.data / "store.redb"])
-            flipped.append((file, random_bit(file)))
-            flip(*flipped[-1])
+            self.flip(file, random_bit(file))
             self.tally[f"bits in the {place if files else 'database'}"] += 1
-        return flipped
 
     def flip_in_field(self, field):
         """Flips a bit of that value in each block of the database that has it."""
@@ -135,23 +160,19 @@ class Run:
             places[bit // 8 // BLOCK] = file, bit
         expect(places, f"the database does not have {field}")
         for place in places.values():
-            flip(*place)
+            self.flip(*place)
         self.tally["aimed bits"] += len(places)
-        return places.values()
 
     def restart_victim(self, spoil, how):
         self.count_repairs()
         self.victim.stop(how)
-        flipped = spoil()
+        spoil()
         try:
             self.victim.start()
         except Failure as failure:
-            expect(self.victim.process.wait() == 2 and "cannot open the database" in str(failure), failure)
+            expect(self.victim.process.wait() == 2 and re.search("cannot open the database|does not match its checksum$", str(failure)), failure)
             self.tally["starts refused"] += 1
-            for file, bit in flipped:
-                if file.parent == self.victim.data:
-                    flip(file, bit)
-            self.victim.start()
+            self.start_with_bits_back()
 
     def count_repairs(self):
         damage = self.victim.status()["damage"]
