@@ -97,7 +97,7 @@ class Node:
     """A node with the data folder `data`. It does not run until `start` is called.
 
     - `flags` are those of every start.
-    - `root_key` is an id and a secret. It locks the node, and the operator uses it in place of the admin key.
+    - `root_key` is an id and a secret. It locks the node.
     - `host` is a network namespace to run in, as `consistency/network.py` makes them.
     - `log` is a file to which the node's log is appended. Without one it goes to standard error.
     - `role` is the subcommand: `node` or `bootstrap`.
@@ -188,7 +188,7 @@ class Node:
         headers = {"accept": "application/json"}
         if body:
             headers["content-type"] = "application/json"
-        if key := self.root_key or self.admin_key():
+        if key := self.admin_key() or self.root_key:
             headers["authorization"] = "Bearer " + ":".join(key)
         connection = Connection(self.authority, self.timeout)
         answer = connection.send(method, path, body and json.dumps(body), headers)

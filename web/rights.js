@@ -6,11 +6,11 @@ import { isLocked } from './api.js';
 const INCLUDED_IN = { create: 'write', metrics: 'read' };
 
 let permissions = [];
-let isIssued = false;
+let isAdminKey = false;
 
 /** Sets the permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`, and the kind of the key. */
 export function setPermissions(texts, kind) {
-  isIssued = kind === 'issued';
+  isAdminKey = kind === 'admin';
   permissions = texts.map((text) => {
     const [, rights, bucket, prefix = ''] = text.match(/^([^:]*)(?::([^/]*)\/?(.*))?$/s);
     return { rights: rights.split(','), bucket, prefix };
@@ -23,8 +23,8 @@ export const places = (right) => permissions.filter(({ rights }) => [right, INCL
 /** Whether the key has a right on an object or a prefix. Without `bucket`: on the whole node. */
 export const may = (right, bucket, key = '') => places(right).some((place) => !place.bucket || (place.bucket === bucket && key.startsWith(place.prefix)));
 
-/** Whether the key may introduce nodes. An issued key never may. */
-export const mayAddNodes = () => may('admin') && !isIssued;
+/** Whether the key may add, drain and remove nodes. At a locked node, only its admin key may. */
+export const mayChangeNodes = () => may('admin') && (isAdminKey || !isLocked);
 
 /** Whether the plain link of a blob or folder needs a key. */
 export const isPrivate = (target) => isLocked && !target.public;

@@ -20,7 +20,7 @@ use serde::Deserialize;
 
 use crate::NO_STORE;
 use crate::auth;
-use crate::auth::may::{MayAdmin, MayCreate, MayRead};
+use crate::auth::may::{MayAdmin, MayCreate, MayRead, Membership};
 use crate::blobs::list::page_limit;
 use crate::blobs::upload::content_type;
 use crate::body;
@@ -170,7 +170,7 @@ pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>)
     (status = 404, description = "No known node uses that history", content_type = "application/problem+json"),
     (status = 409, description = "This node has previously left that history and cannot rejoin it", content_type = "application/problem+json")))]
 #[put("/messages/history/{id}")]
-pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn adopt(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let bad = |_| Error::Invalid("bad-name", "The history id must be a GUID. See `history.apart` in /status.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     service.adopt_log(id).await?;

@@ -5,9 +5,9 @@
 //!
 //! 1. An open node allows everything. A locked node denies by default, and the client's address never grants a right.
 //! 2. An issued key has the rights in its scope. There are no per-user ACLs or explicit deny rules.
-//! 3. The root key has every right, except to download the owner key or a backup. Only the admin key may do that.
-//! 4. Issued keys cannot invite or expel nodes. Every node knows their secrets and can issue more of them, so one
-//!    stolen node could otherwise take over the network.
+//! 3. The root key has every right on data, buckets, sites and access keys.
+//! 4. Only the admin key changes which nodes hold the data, and gets the network secret or a backup. Applications and
+//!    all nodes know the other keys, so one stolen key could otherwise take over the network or remove a locked version.
 //! 5. Anybody may read a public blob, and the objects under a public prefix of a bucket. Listing these objects is
 //!    allowed only if the bucket is also listable. A bucket policy can allow the same. An object's own ACL overrides
 //!    both, and earlier versions are never public.
@@ -65,7 +65,7 @@ use crate::{Error, Service};
 pub enum Resource<'a> {
     /// The node as a whole: its status, settings, keys and messages, and the blobs outside buckets.
     Node,
-    /// Who belongs to a closed network: its invitations, introductions and expulsions.
+    /// Which nodes hold the data and vote on it: invitations, introductions, removals, placement and recovery.
     Membership,
     /// The owner key, which signs invitations and expulsions; also a backup, which may contain it.
     OwnerKey,

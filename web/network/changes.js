@@ -4,14 +4,14 @@ import { ask, read } from '../api.js';
 import { commands, confirmed, h, informed, toast } from '../dom.js';
 import { date, host, tame } from '../format.js';
 import { asked, failed } from '../notices.js';
-import { may, mayAddNodes } from '../rights.js';
+import { mayChangeNodes } from '../rights.js';
 import { general, network as texts } from '../texts.js';
 
 const nameOf = (member) => tame(member.name ?? host(member.address));
 
 /** The button that brings a new node in: by an invitation in a closed network, and by its address in an open one. */
 export function addButton(self, done) {
-  if (!mayAddNodes() || (self.owner && !self.has_owner_key)) return null;
+  if (!mayChangeNodes() || (self.owner && !self.has_owner_key)) return null;
   return h('button', { type: 'button', onclick: () => (self.owner ? invite() : introduce(done)) }, self.owner ? texts.invite : texts.introduce);
 }
 
@@ -34,12 +34,12 @@ function introduce(done) {
 
 /** The buttons of a member's row. `self` is this node's own entry. */
 export function memberButtons(member, self, done) {
-  if (!may('admin')) return null;
+  if (!mayChangeNodes()) return null;
   const button = (text, action) => h('button', {
     type: 'button', className: 'quiet small', 'aria-label': `${text} ${host(member.address)}`, onclick: () => action(member).then(done, failed),
   }, text);
   const isGone = member.state === 'dead' || member.state === 'left';
-  const mayExpel = !member.self && self.has_owner_key && mayAddNodes() && member.owner === self.owner;
+  const mayExpel = !member.self && self.has_owner_key && member.owner === self.owner;
   return [isGone ? button(texts.forget, forget) : member.owner === self.owner && button(texts.drain, drain), mayExpel && button(texts.expel, expel)];
 }
 

@@ -4,7 +4,7 @@ import { ask } from '../api.js';
 import { figures, h, keepFocus, show } from '../dom.js';
 import { count, size } from '../format.js';
 import { failed } from '../notices.js';
-import { may } from '../rights.js';
+import { mayChangeNodes } from '../rights.js';
 import { placement as texts } from '../texts.js';
 
 /** Shows an answer of `/-/placement`. `done` is called when a drain was stopped. */
@@ -14,7 +14,7 @@ export function showPlacement(place, placement, done) {
   const guests = new Map(nodes.filter((node) => node.owner_uses !== null).map((node) => [node.owner, node.owner_uses]));
   const undo = h('button', { type: 'button', className: 'quiet small', onclick: () => ask('/-/placement?drain=false', { method: 'POST' }).then(done, failed) }, texts.undo);
   keepFocus(place, () => show(place,
-    draining && h('p', { className: 'warning', 'data-id': 'drain' }, texts.draining(placement), ' ', may('admin') && undo),
+    draining && h('p', { className: 'warning', 'data-id': 'drain' }, texts.draining(placement), ' ', mayChangeNodes() && undo),
     figures([[texts.copies, copies], [texts.kept, size(kept)], [texts.cached, size(cached)], [texts.short, count(short)], [texts.open, count(open)]]),
     [...guests].map(([owner, uses]) => h('p', null, texts.uses(owner, size(uses), size(gives(owner)))))));
 }

@@ -34,7 +34,7 @@ pub(crate) struct InvitationQuery {
 #[utoipa::path(tag = "node", params(InvitationQuery), responses(
     (status = 201, description = "The invitation", body = InvitationResponse),
     (status = 400, description = "The number of nodes is 0, or the validity period is out of range", content_type = "application/problem+json"),
-    (status = 403, description = "The key is neither the admin key nor the root key", content_type = "application/problem+json"),
+    (status = 403, description = "The key is not the node's admin key", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or does not know its own address", content_type = "application/problem+json")))]
 #[post("/invitations")]
 pub(crate) async fn invite(

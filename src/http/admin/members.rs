@@ -59,7 +59,7 @@ pub(crate) struct ForgetQuery {
     (status = 409, description = "The member may still be running (its state is `alive` or `suspect`), is this node itself, or is the only one with the owner key", content_type = "application/problem+json")))]
 #[delete("/members/{id}")]
 pub(crate) async fn forget(
-    _may: MayAdmin,
+    _may: MayAdmin<Membership>,
     id: Path<String>,
     query: Query<ForgetQuery>,
     service: Data<Service>,

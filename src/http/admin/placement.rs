@@ -9,7 +9,7 @@ use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::NO_STORE;
-use crate::auth::may::{MayAdmin, MayRead};
+use crate::auth::may::{MayAdmin, MayRead, Membership};
 use crate::errors::HttpError;
 
 /// What to change.
@@ -40,7 +40,7 @@ pub(crate) async fn placement(_may: MayRead, service: Data<Service>) -> Result<H
     (status = 409, description = "A drain would retire the only node with the owner key, which was never exported", content_type = "application/problem+json")))]
 #[post("/-/placement")]
 pub(crate) async fn change_placement(
-    _may: MayAdmin,
+    _may: MayAdmin<Membership>,
     query: Query<PlacementQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {

@@ -7,7 +7,7 @@ use gossip_cdn_service::Service;
 use serde::Deserialize;
 
 use crate::NO_STORE;
-use crate::auth::may::MayAdmin;
+use crate::auth::may::{MayAdmin, Membership};
 use crate::errors::HttpError;
 
 /// Whether to act.
@@ -29,6 +29,10 @@ pub(crate) struct RecoveryQuery {
     (status = 409, description = "A majority of the voters is running, or this node must adopt another history", content_type = "application/problem+json"),
     (status = 503, description = "Nothing was changed; try again", content_type = "application/problem+json")))]
 #[post("/-/recover")]
-pub(crate) async fn recover(_may: MayAdmin, query: Query<RecoveryQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn recover(
+    _may: MayAdmin<Membership>,
+    query: Query<RecoveryQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.recover(query.confirm).await?))
 }

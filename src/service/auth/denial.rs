@@ -38,8 +38,6 @@ pub enum Denial {
     RetentionTooLong(u16),
     /// A retention or a legal hold protects the version.
     Locked,
-    /// Only the root key and the admin key may do this.
-    NeedsRootKey,
     /// Only the admin key may do this.
     NeedsAdminKey,
     /// The client's key is that of a session, which cannot begin another.
@@ -138,13 +136,10 @@ impl Denial {
             ),
             Self::Locked => forbidden("locked", "This version is protected by a retention period or a legal hold; nothing was changed."),
             Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
-            Self::NeedsRootKey => {
-                forbidden("right", "An issued key cannot add or expel nodes. Use the root key, or run the command on the node's machine.")
-            }
             Self::NeedsAdminKey => forbidden(
                 "right",
-                "Only the admin key in the node's data folder can download the owner key or a backup. Run the command on the node's \
-                 machine, as the user that runs the node.",
+                "Only the admin key in the node's data folder can add or remove nodes, change where copies are kept, recover, or \
+                 download secrets and backups. Run the command on the node's machine, as the user that runs the node.",
             ),
             Self::Session => forbidden("right", "A session cannot begin another one. Sign in again with your access key."),
             Self::Throttled => (

@@ -72,7 +72,7 @@ impl Principal {
             }
             (Self::Everybody, _) => Ok(Exposure::Public),
             (Self::AdminSession | Self::Root | Self::Issued(_), Resource::OwnerKey) => Err(Denial::NeedsAdminKey),
-            (Self::Issued(_), Resource::Membership) => Err(Denial::NeedsRootKey),
+            (Self::Root | Self::Issued(_), Resource::Membership) => Err(Denial::NeedsAdminKey),
             (Self::Admin | Self::AdminSession | Self::Root, _) => Ok(Exposure::Private),
             (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
             (Self::Link(shared), _) if right == Right::Read && shared.opens(resource) => Ok(Exposure::Shared),

@@ -58,11 +58,11 @@ fn nothing_that_another_node_knows_gets_the_owner_key() {
         assert_eq!([&founder, &stolen].map(|node| node.ask(&key, "PUT", "/a.txt").status), [201; 2]);
         assert!(founder.ask(&key, "POST", "/key/backup").problem(403).contains("admin key"));
         for path in ["/invitations".to_owned(), format!("/members/{}/expel", stolen.id())] {
-            assert!(founder.ask(&key, "POST", &path).problem(403).contains("root key"));
+            assert!(founder.ask(&key, "POST", &path).problem(403).contains("admin key"));
         }
     }
     assert!(founder.ask(ROOT, "POST", "/key/backup").problem(403).contains("admin key"));
     founder.ask(&stolen.admin_key(), "POST", "/key/backup").problem(401);
     stolen.as_admin("POST", "/key/backup").problem(409);
-    assert_eq!([founder.ask(ROOT, "POST", "/invitations").status, founder.as_admin("POST", "/key/backup").status], [201, 200]);
+    assert_eq!([founder.ask(ROOT, "POST", "/invitations").status, founder.as_admin("POST", "/key/backup").status], [403, 200]);
 }

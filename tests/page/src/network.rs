@@ -142,7 +142,7 @@ fn a_lag_told_a_round_ago_says_when_and_midnight_is_the_hour_zero() {
 fn a_node_is_invited_and_expelled() {
     let founder = Node::locked();
     let browser = Browser::at(&founder.url("/#/network"));
-    sign_in(&browser, ROOT, "");
+    sign_in(&browser, &founder.admin_key(), "");
     browser.press("Invite");
     browser.press("Create invitation");
     browser.says("dialog", "gossip-cdn node --join");
