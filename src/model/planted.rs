@@ -196,6 +196,8 @@ bugs! {
     RetentionWithoutTime = "retention-without-time",
     /// A node changes its relays without a new incarnation number.
     RelaysWithoutIncarnation = "relays-without-incarnation",
+    /// One zone may have half of the votes.
+    HalfInOneZone = "half-in-one-zone",
     /// A cached response carries the number of the purges at the end of its fetch.
     PurgeDatedByEnd = "purge-dated-by-end",
     /// A request shares a fetch that began before a purge of its URL.

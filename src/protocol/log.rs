@@ -39,3 +39,4 @@ mod send_queue;
 mod sending;
 pub mod tail;
 pub mod transaction;
+mod zones;

@@ -168,6 +168,8 @@ pub struct Membership {
     pub(crate) health: LocalHealth,
     /// Members that are about to be expelled: they have to give up their votes first.
     pub(crate) vacating: BTreeSet<NodeId>,
+    /// The zones that the members have named in their offers.
+    pub(crate) zones: BTreeMap<NodeId, String>,
     /// The greatest incarnation asked to be persisted. It is greater than that of `me` only while the disk works on it.
     refuted: u64,
     /// Sum of the hashes of all claims, this node's included.
@@ -194,6 +196,7 @@ impl Membership {
             next_all: now,
             health: LocalHealth::default(),
             vacating: BTreeSet::new(),
+            zones: BTreeMap::new(),
             refuted: me.incarnation,
             fingerprint: hash_of(&hasher, &me),
             me,

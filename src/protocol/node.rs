@@ -259,6 +259,8 @@ pub struct Node<S> {
     sync: RecordSync,
     transfers: Transfers,
     placement: Placement,
+    /// The fingerprint of the layout from which the members' zones were last taken.
+    zoned_layout: Option<u32>,
     copies: Copies,
     owed: Owed,
     searches: BTreeMap<ClientCall, HolderSearch>,
@@ -332,6 +334,7 @@ impl<S: Store> Node<S> {
             repair: recovery::Repair::default(),
             unanswered: vec![],
             placement: Placement::new(config.placement, store.layout()?),
+            zoned_layout: None,
             ledger: store.ledger()?,
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,

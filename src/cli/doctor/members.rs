@@ -28,7 +28,7 @@ pub(super) fn exclusion(standing: &Standing, known: &Members, has_files: bool) -
 /// The findings about the other members, for a node that is inside its network.
 pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
     let others = refusing_addresses(standing, known).chain(foreign_callers(standing, known)).chain(owner_key(standing, known));
-    [states(standing, known)].into_iter().chain(silent(known)).chain(others).collect()
+    [states(standing, known)].into_iter().chain(silent(known)).chain(shared_machine(known)).chain(others).collect()
 }
 
 fn is_alone(known: &Members) -> bool {
@@ -184,6 +184,26 @@ fn shared_address(known: &Members) -> Option<&str> {
     known.members.iter().filter(lives).map(|member| member.address.as_str()).find(|address| !seen.insert(*address))
 }
 
+/// Live members that have the same host but not the same zone, in a network that has other machines too.
+fn shared_machine(known: &Members) -> Option<Finding> {
+    let live = Vec::from_iter(known.members.iter().filter(|member| member.state == Alive && member.relays.is_empty()));
+    let (host, _) = live.iter().map(|member| (host_of(member), member)).find(|(host, member)| {
+        let is_apart = |other: &&MemberResponse| other.id != member.id && (other.zone.is_none() || other.zone != member.zone);
+        let neighbours = Vec::from_iter(live.iter().copied().filter(|other| host_of(other) == *host));
+        neighbours.len() < live.len() && neighbours.iter().any(is_apart)
+    })?;
+    Some(Finding::warning(
+        "zones",
+        format!("several nodes run on {}, but are not in one zone, so that machine may have too many votes and copies", printable(host)),
+        "restart these nodes with the same --zone",
+    ))
+}
+
+fn host_of(member: &MemberResponse) -> &str {
+    let authority = member.address.split_once("://").map_or(member.address.as_str(), |(_, authority)| authority);
+    authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |(host, _)| host)
+}
+
 #[cfg(test)]
 mod tests {
     use gossip_cdn_schema::members::MemberStatus::{self, Forgotten};
@@ -205,6 +225,23 @@ mod tests {
     fn nodes_that_advertise_one_address_are_told() {
         assert!(details(&Standing::default(), [Alive; 3]).ends_with("several nodes advertise http://b"));
         assert!(!details(&Standing::default(), [Alive, Dead, Alive]).contains("advertise"));
+    }
+
+    #[test]
+    fn nodes_that_share_a_machine_need_one_zone() {
+        let warns = |nodes: &[(&str, Option<&str>)]| {
+            let member = |(address, zone): &(&str, Option<&str>)| MemberResponse {
+                id: (*address).into(),
+                address: format!("http://{address}"),
+                zone: zone.map(Into::into),
+                ..MemberResponse::default()
+            };
+            shared_machine(&Members { members: nodes.iter().map(member).collect() }).is_some()
+        };
+        assert!(warns(&[("a:1", None), ("a:2", None), ("b:1", None)]));
+        assert!(warns(&[("[::2]:1", Some("x")), ("[::2]:2", Some("y")), ("[::3]:1", None)]));
+        assert!(!warns(&[("a:1", Some("x")), ("a:2", Some("x")), ("b:1", None)]));
+        assert!(!warns(&[("a:1", None), ("a:2", None)]), "zones cannot help a network on one machine");
     }
 
     #[test]

@@ -11,6 +11,9 @@
 //! A hidden node, which others call through a relay, votes only to make up [`MIN_VOTERS`]: it depends on its relays,
 //! and tends to be a machine that is switched off.
 //!
+//! If the voters and the candidates are in three or more zones, each change moves towards a set in which no zone has
+//! half of the votes ([`super::zones`]). A voter that has been down for long is replaced first, from any zone.
+//!
 //! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even without a
 //! replacement. The delay lets a live voter refute a false report of its removal. A voter that is shutting down may
 //! resign ([`super::replica::Replica::retire`]).
@@ -30,6 +33,7 @@ use std::time::Duration;
 use crate::log::epoch::{Epoch, MAX_VOTERS};
 use crate::log::message::{Channel, MessageId};
 use crate::log::rpc::Holdings;
+use crate::log::zones;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
@@ -141,6 +145,27 @@ impl Reconfiguration {
         }
         let leaver = self.long_gone(now).min_by_key(|voter| self.gone.get(voter));
         leaver.filter(|_| candidate.is_some() || self.has_sleeper).map(|voter| epoch.without(voter))
+    }
+
+    /// Like [`Self::wanted`], but the votes follow the zones where that is possible. `me` proposes the epoch, and stays.
+    pub(super) fn wanted_in_zones<'a>(
+        &self,
+        epoch: &Epoch,
+        me: NodeId,
+        zone: impl Fn(NodeId) -> Option<&'a str>,
+        now: Instant,
+    ) -> Option<Epoch> {
+        let candidates = self.candidates.iter().filter(|(_, candidate)| !candidate.is_hidden).map(|(node, _)| *node);
+        let nodes = Vec::from_iter([me].into_iter().chain(epoch.others(me)).chain(candidates).map(|node| (node, zone(node))));
+        let is_replacing = self.forgotten.is_some() || self.long_gone(now).next().is_some();
+        let Some(goal) = zones::balanced(&nodes, self.count.max(epoch.voters.len())).filter(|_| !is_replacing) else {
+            return self.wanted(epoch, now);
+        };
+        if let Some(newcomer) = goal.difference(&epoch.voters).next().filter(|_| self.has_vacancy(epoch, false)) {
+            return Some(epoch.with(*newcomer));
+        }
+        // While a voter is down, every live one is needed.
+        epoch.voters.difference(&goal).next().filter(|_| self.gone.is_empty()).map(|voter| epoch.without(*voter))
     }
 
     /// Whether that epoch is sealed.
@@ -305,6 +330,46 @@ mod tests {
         assert_eq!([&two, &three()].map(|epoch| reconfiguration.wanted(epoch, Instant(0))), [Some(two.with(node(4))), None]);
         reconfiguration.on_candidate(node(5), false, Instant(0));
         assert_eq!(reconfiguration.wanted(&two, Instant(0)), Some(two.with(node(5))));
+    }
+
+    /// The voters when no more changes are wanted, if the other nodes keep asking. Node `n` is in the zone `zones[n]`.
+    fn settled(zones: &[&'static str], voters: &[u8], count: usize) -> Epoch {
+        let nodes = Vec::from_iter((0..u8::try_from(zones.len()).unwrap()).map(node));
+        let zone = |id| nodes.iter().position(|node| *node == id).map(|at| zones[at]);
+        let mut epoch = Epoch::founding(voters.iter().copied().map(node));
+        for _ in 0..20 {
+            let mut reconfiguration = Reconfiguration::new(count);
+            for learner in nodes.iter().filter(|node| !epoch.voters.contains(node)) {
+                reconfiguration.on_candidate(*learner, false, Instant(0));
+            }
+            let Some(next) = reconfiguration.wanted_in_zones(&epoch, node(voters[0]), zone, Instant(0)) else { return epoch };
+            assert!(epoch.may_become(&next));
+            epoch = next;
+        }
+        panic!("the voters keep changing");
+    }
+
+    #[test]
+    fn the_votes_move_until_no_zone_has_half_of_them() {
+        let voters = |numbers: &[u8]| BTreeSet::from_iter(numbers.iter().copied().map(node));
+        for count in [3, MAX_VOTERS] {
+            assert_eq!(settled(&["a", "a", "b", "c"], &[0, 1, 2], count).voters, voters(&[0, 2, 3]));
+            assert_eq!(settled(&["a", "a", "b", "c"], &[1, 0, 2, 3], count).voters, voters(&[1, 2, 3]));
+        }
+        assert_eq!(settled(&["a", "b", "c", "a", "b"], &[0, 1, 2], MAX_VOTERS).voters.len(), 5);
+        assert_eq!(settled(&["a", "a", "b", "b"], &[0], MAX_VOTERS).voters.len(), 4, "two zones cannot be balanced");
+    }
+
+    #[test]
+    fn a_dead_voter_is_replaced_from_any_zone() {
+        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
+        let zone = |id| [(1, "a"), (2, "b"), (3, "c"), (4, "a")].into_iter().find(|(n, _)| node(*n) == id).map(|(_, zone)| zone);
+        for (second, next) in [(0, None), (60, Some(epoch.with(node(4))))] {
+            let now = Instant(second * 1_000_000);
+            reconfiguration.on_candidate(node(4), false, now);
+            reconfiguration.observe(&epoch, |id| id != node(3), |_| None, now);
+            assert_eq!(reconfiguration.wanted_in_zones(&epoch, node(1), zone, now), next);
+        }
     }
 
     #[test]

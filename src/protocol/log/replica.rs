@@ -99,6 +99,11 @@ pub trait Network {
         false
     }
 
+    /// The zone of that node, which may be this one, if it is known to have one.
+    fn zone(&self, _node: NodeId) -> Option<&str> {
+        None
+    }
+
     /// Whether this node takes from that one what it cannot check.
     fn trusts(&self, _node: NodeId) -> bool {
         true

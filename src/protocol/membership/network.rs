@@ -32,6 +32,10 @@ impl Network for Membership {
         Self::is_hidden(self, node)
     }
 
+    fn zone(&self, node: NodeId) -> Option<&str> {
+        self.zones.get(&node).map(String::as_str)
+    }
+
     fn trusts(&self, node: NodeId) -> bool {
         Self::trusts(self, node)
     }

@@ -91,6 +91,11 @@ impl<S: Store> Node<S> {
 
     /// Does what has become due for placement.
     pub(super) fn place_payloads(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+        if self.zoned_layout != self.placement.fingerprint() {
+            self.zoned_layout = self.placement.fingerprint();
+            let offers = self.placement.layout().offers.iter();
+            self.membership.zones = offers.filter_map(|(id, offer)| Some((*id, offer.zone.clone()?))).collect();
+        }
         let founded_log = self.log.founding().is_some_and(|founding| founding.founder == self.id());
         self.with_placement(now, out, |placement, cx| placement.check_capacity(cx, founded_log).and_then(|()| placement.repair(cx)))
     }

@@ -31,7 +31,7 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 23] = [
+pub const TRAPS: [Trap; 24] = [
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
     Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
     Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
@@ -55,6 +55,7 @@ pub const TRAPS: [Trap; 23] = [
     Trap { plant: Plant::Core(Bug::DatedByStamp), script: World::swarm_clocks },
     Trap { plant: Plant::Core(Bug::DateUnmarked), script: World::swarm_clocks },
     Trap { plant: Plant::Core(Bug::RetentionWithoutTime), script: World::swarm_clocks },
+    Trap { plant: Plant::Core(Bug::HalfInOneZone), script: World::lose_each_zone },
 ];
 
 impl Trap {

@@ -88,21 +88,29 @@ impl Replica {
             && !epoch.voters.is_empty()
     }
 
+    fn ask_for_vote(&mut self, world: &mut World<'_>, epoch: &Epoch, out: &mut Vec<Effect>) {
+        let network = world.network;
+        let votes_of = |zone: &str| epoch.voters.iter().filter(|voter| network.zone(**voter) == Some(zone)).count();
+        let is_free = self.reconfiguration.has_vacancy(epoch, network.is_hidden(self.me));
+        // If there is no vacancy, one opens in a minute at the earliest. A zone that has a vote may never get another.
+        let is_likely = is_free && network.zone(self.me).is_none_or(|zone| votes_of(zone) == 0 || epoch.voters.len() < MIN_VOTERS);
+        self.seek_at = world.now.instant + if is_likely { SEEKING } else { LOOKING };
+        let live: Vec<NodeId> = epoch.voters.iter().copied().filter(|voter| network.is_live(*voter)).collect();
+        let mut zones = epoch.voters.iter().filter_map(|voter| network.zone(*voter));
+        let may_balance = zones.any(|zone| 2 * votes_of(zone) >= epoch.voters.len() && network.zone(self.me) != Some(zone));
+        // Otherwise asking is pointless. In a large network very many learners would ask for a vote.
+        let may_be_free = is_free || live.len() < epoch.voters.len() || may_balance;
+        let any = (may_be_free && !live.is_empty()).then(|| live[world.rng.random_range(0..live.len())]);
+        if let Some(voter) = any.and(self.usher.take().filter(|usher| live.contains(usher)).or(any)) {
+            self.ask(voter, Ask::Promote(self.ordered.decided()), LogPurpose::Promote, out);
+        }
+    }
+
     /// A learner asks to become a voter. A voter arranges the next epoch.
     pub(super) fn reconfigure(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         let (now, epoch) = (world.now.instant, self.causal.epoch().clone());
         if self.seeks() && self.seek_at <= now {
-            let is_free = self.reconfiguration.has_vacancy(&epoch, world.network.is_hidden(self.me));
-            // If there is no vacancy, one opens in a minute at the earliest.
-            self.seek_at = now + if is_free { SEEKING } else { LOOKING };
-            // If there is no vacancy and all voters are alive, asking is pointless. In a large network very many
-            // learners would ask for one.
-            let may_be_free = is_free || !epoch.voters.iter().all(|voter| world.network.is_live(*voter));
-            let live: Vec<NodeId> = epoch.voters.iter().copied().filter(|voter| world.network.is_live(*voter)).collect();
-            let any = (may_be_free && !live.is_empty()).then(|| live[world.rng.random_range(0..live.len())]);
-            if let Some(voter) = any.and(self.usher.take().filter(|usher| live.contains(usher)).or(any)) {
-                self.ask(voter, Ask::Promote(self.ordered.decided()), LogPurpose::Promote, out);
-            }
+            self.ask_for_vote(world, &epoch, out);
         }
         if epoch.voters.contains(&self.me) && epoch.voters.len() > 1 && self.resigns(&epoch, world.network) {
             self.retires = Some(epoch.number);
@@ -121,7 +129,8 @@ impl Replica {
         if self.is_silent() {
             return;
         }
-        let next = if retires { Some(epoch.without(self.me)) } else { self.reconfiguration.wanted(&epoch, now) };
+        let wanted = || self.reconfiguration.wanted_in_zones(&epoch, self.me, |node| world.network.zone(node), now);
+        let next = if retires { Some(epoch.without(self.me)) } else { wanted() };
         // A voter that resigns while another one is down would leave the rest without a majority.
         let Some(next) = next.filter(|next| self.sees_majority_of(next, world.network)) else { return self.ordered.propose_epoch(None) };
         // The last ballot may be that of a node which has resigned with it.
@@ -129,7 +138,9 @@ impl Replica {
             return;
         }
         // It takes seconds to notice that a voter is down, so those that will remain must have answered.
-        let is_sealed = if retires { self.reconfiguration.is_sealed_for(&epoch, &next) } else { self.reconfiguration.is_sealed(&epoch) };
+        let loses_live_voter = epoch.voters.difference(&next.voters).any(|voter| stays(*voter));
+        let is_sealed =
+            if loses_live_voter { self.reconfiguration.is_sealed_for(&epoch, &next) } else { self.reconfiguration.is_sealed(&epoch) };
         if is_sealed || is_planted(Bug::UnsealedEpoch) {
             self.ordered.propose_epoch(Some(next));
         } else if self.reconfiguration.asks(&epoch, now) {

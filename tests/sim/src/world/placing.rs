@@ -11,15 +11,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
+use std::time::Duration;
 
 use gossip_cdn_protocol::calls::PeerCall;
+use gossip_cdn_protocol::io::{Reply, Standing};
+use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig};
 use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store, Version};
 use rand::RngExt;
 
-use super::{Event, Host, SECOND, World};
+use super::{Event, Host, SECOND, Unsynced, World};
 use crate::client::ClientRequest;
 use crate::transcript;
 
@@ -36,7 +39,8 @@ pub(super) struct Placed {
     is_fickle: bool,
     /// An operator has set all copies at some time.
     had_all: bool,
-    has_zones: bool,
+    /// The hosts are in so many zones, in turn; in none if this is 0.
+    zones: usize,
     /// When each host last asked whether it may leave.
     asked: BTreeMap<usize, u64>,
     /// When a copy rotted, or a whole disk was put back.
@@ -50,7 +54,7 @@ impl Placed {
     }
 
     pub(super) fn config(&self, host: usize) -> PlacementConfig {
-        PlacementConfig { copies: None, zone: self.has_zones.then(|| format!("z{}", host % 2)), repair_rate: 16 << 20 }
+        PlacementConfig { copies: None, zone: host.checked_rem(self.zones).map(|zone| format!("z{zone}")), repair_rate: 16 << 20 }
     }
 
     pub(super) fn on_loss(&mut self, now: u64, hash: Option<ContentHash>) {
@@ -64,6 +68,30 @@ impl Placed {
 }
 
 impl World {
+    /// In every fourth seed, the hosts are in two or three zones.
+    fn draw_zones(&mut self, hosts: usize) {
+        self.placed.zones = if self.rng.random_ratio(1, 4) { 2 + hosts % 2 } else { 0 };
+    }
+
+    /// Four hosts in three zones lose each zone in turn, and must go on ordering writes.
+    pub(crate) fn lose_each_zone(&mut self) {
+        self.placed.zones = 3;
+        self.founds(0);
+        self.acquainted(4);
+        self.run_for(Duration::from_secs(5));
+        self.set_copies(0, 3, 3600);
+        for (zone, survivor) in [(&[0, 3][..], 1), (&[1], 2), (&[2], 3)] {
+            self.run_for(Duration::from_secs(30));
+            zone.iter().for_each(|host| self.crash(*host, Unsynced::KeepAll));
+            let call = self.say(survivor, Channel::Ordered, Some(Duration::from_secs(20)));
+            self.run_for(Duration::from_secs(25));
+            let reply = call.and_then(|call| self.reply(call));
+            let is_ordered = matches!(reply, Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending);
+            self.checker.require(is_ordered, || format!("no majority is left without the zone of the hosts {zone:?}"));
+            zone.iter().for_each(|host| self.start(*host));
+        }
+    }
+
     /// An operator sets the copies, 0 for all, and the seconds of `away`.
     pub fn set_copies(&mut self, host: usize, copies: u8, away: u32) {
         let copies = NonZeroU8::new(copies).map_or(CopyCount::All, CopyCount::Of);
@@ -98,8 +126,9 @@ impl World {
         let count = self.settings.nodes.unwrap_or_else(|| self.rng.random_range(4..7) + usize::from(self.settings.owners));
         self.settings.seconds /= SHORTER;
         let end = self.settings.seconds.max(4) * SECOND;
-        (self.placed.is_fickle, self.placed.has_zones, self.careless) =
-            (self.rng.random(), self.rng.random_ratio(1, 4), self.rng.random_ratio(1, 4));
+        self.placed.is_fickle = self.rng.random();
+        self.draw_zones(count);
+        self.careless = self.rng.random_ratio(1, 4);
         for _ in 0..count {
             let host = self.add();
             self.skew(host);
@@ -128,7 +157,8 @@ impl World {
 
     /// Turns placement on in a seed of strong buckets, whose first host runs.
     pub(super) fn begin_placement(&mut self) {
-        (self.placed.is_fickle, self.placed.has_zones) = (self.rng.random(), self.rng.random_ratio(1, 4));
+        self.placed.is_fickle = self.rng.random();
+        self.draw_zones(self.hosts.len());
         self.checker.was_short = true;
         self.set_copies_by_dice(0, 1);
         self.at(2 * SECOND, Event::Stir);
