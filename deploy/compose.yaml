@@ -1,12 +1,16 @@
 # Three locked nodes on one machine, on the ports 7701 to 7703. Build or load the image first (see README.md), and then
 # run in this folder:
 #   export GOSSIP_CDN_ROOT_KEY=admin GOSSIP_CDN_ROOT_SECRET=$(openssl rand -hex 20)
+#   export GOSSIP_CDN_SECRET=$(docker run --rm --pull never gossip-cdn secret --new)
 #   docker compose up
-# The first node creates the network, and the others join it with the root key. They can start in any order.
+# Keep these three values, because every start needs them. The nodes are equal, and any one may lose its volume.
 
 x-environment: &environment
   GOSSIP_CDN_ROOT_KEY: ${GOSSIP_CDN_ROOT_KEY:?set the id of the root key}
   GOSSIP_CDN_ROOT_SECRET: ${GOSSIP_CDN_ROOT_SECRET:?set the secret of the root key}
+  GOSSIP_CDN_SECRET: ${GOSSIP_CDN_SECRET:?set the network secret, which `gossip-cdn secret --new` prints}
+  GOSSIP_CDN_OLD_SECRET: ${GOSSIP_CDN_OLD_SECRET:-}
+  GOSSIP_CDN_PEERS: node1,node2,node3
   S3_BUCKET: app,logs
 
 x-node: &node
@@ -32,7 +36,6 @@ services:
     environment:
       <<: *environment
       GOSSIP_CDN_ADVERTISE: http://node2:7701
-      GOSSIP_CDN_JOIN: http://node1:7701
     ports: ["7702:7701"]
     volumes: ["node2:/data"]
   node3:
@@ -40,7 +43,6 @@ services:
     environment:
       <<: *environment
       GOSSIP_CDN_ADVERTISE: http://node3:7701
-      GOSSIP_CDN_JOIN: http://node1:7701
     ports: ["7703:7701"]
     volumes: ["node3:/data"]
 

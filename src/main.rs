@@ -149,8 +149,8 @@ fn main() {
 }
 
 fn node(config: NodeConfig) -> i32 {
-    let announce = |node: &daemon::RunningNode| {
-        print(format!("listening on http://{} node {}\n", node.address, node.id).as_bytes());
+    let announce = |address, id| {
+        print(format!("listening on http://{address} node {id}\n").as_bytes());
     };
     serve(config.log_format, &config.log.clone(), daemon::run_node(config, announce))
 }

@@ -107,6 +107,8 @@ class Node:
 
     # Seconds that the node may take to answer the operator.
     timeout = 60
+    # The value of `--listen`, if it is not the address at which the node is reached.
+    listen = None
 
     def __init__(self, binary, data, *flags, listen="127.0.0.1:0", root_key=None, host=None, log=None, role="node"):
         self.binary = binary
@@ -130,7 +132,8 @@ class Node:
 
     def start(self, *flags):
         """Returns the node when it listens, which may be before it is ready. These flags are for this start only."""
-        self.authority = self.launch([self.role, "--listen", self.authority, "--data", self.data, *self.flags, *flags])
+        printed = self.launch([self.role, "--listen", self.listen or self.authority, "--data", self.data, *self.flags, *flags])
+        self.authority = self.authority if self.listen else printed
         return self
 
     def launch(self, arguments, input="", cwd=None):
@@ -220,8 +223,20 @@ class Node:
         expect(ended.returncode == 0, f"{words} at {self} exited with {ended.returncode}: {ended.stdout}{ended.stderr}")
         return ended.stdout
 
+    def settings_for(self, *newcomers):
+        """The environment variables with which these nodes join this one, as `gossip-cdn secret` prints them."""
+        return dict(line.split("=", 1) for line in self.output("secret", *(node.authority for node in newcomers)).splitlines())
+
     def _key_variables(self):
         return dict(zip(["GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET"], self.root_key or ()))
+
+
+def make_equal(nodes, peers=None):
+    """Gives the nodes a new network secret and the same list of peers, which by default has their own addresses."""
+    secret = subprocess.run([nodes[0].binary, "secret", "--new"], capture_output=True, text=True, check=True).stdout.strip()
+    peers = peers or [node.authority for node in nodes]
+    for node in nodes:
+        node.environment |= {"GOSSIP_CDN_SECRET": secret, "GOSSIP_CDN_PEERS": ",".join(peers) if len(peers) > 1 else ""}
 
 
 def start_open_network(binary, folder, count):

@@ -186,7 +186,9 @@ class Nodes(Cache):
         first, *others = self.members
         first.start()
         for node in others:
-            node.start("--join", first.url)
+            node.environment |= first.settings_for(*others)
+            node.start()
+        wait_until("the nodes are ready", lambda: all(node.request("GET", "/readyz", check=False).status == 200 for node in self.members))
         wait_until("the nodes know each other", lambda: all(node.status()["live_members"] == self.count for node in self.members))
 
     def member(self, number):

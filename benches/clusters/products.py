@@ -129,7 +129,9 @@ class Nodes(Product):
     def add_node(self, host):
         node = Member(len(self.nodes), host, self.binary(), self.cluster.folder)
         self.nodes.append(node)
-        node.start("--join", f"http://{self.authorities[0]}")
+        node.environment |= self.nodes[0].settings_for(node)
+        node.start()
+        wait_until("the new node has found the network", node.has_network)
         return node
 
     def await_copies(self, count):

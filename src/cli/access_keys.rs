@@ -12,7 +12,7 @@ use super::client::collect;
 use super::error::{CommandError, Tally};
 use super::list::delete;
 use super::screen::{Screen, Verbatim, bytes, printable, table};
-use super::{Connection, Outcome, owners};
+use super::{Connection, Outcome};
 
 /// What an application usually needs.
 const DEFAULT_RIGHTS: &str = "read,write,delete";
@@ -46,8 +46,6 @@ enum KeyCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Print the owner key as one line; to restore it, pass a file with that line to --join on a node
-    Backup(Connection),
 }
 
 #[derive(Debug, Args)]
@@ -82,8 +80,7 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
             let found: Verbatim<AccessKeysResponse> = connection.admin().await?.json("/-/keys").await?;
             screen.raw(&if json { format!("{}\n", found.json) } else { rows(found.read.keys) }).map(|()| Tally::default())
         }
-        KeyCommand::Revoke { ids, connection } => delete(screen, &connection.admin().await?, "/-/keys", ids.iter(), "").await,
-        KeyCommand::Backup(connection) => owners::back_up(screen, connection).await,
+        KeyCommand::Revoke { ids, connection } => delete(screen, &connection.admin().await?, "/-/keys", ids.iter()).await,
     }
 }
 

@@ -72,6 +72,11 @@ fn key_in_variables(id: &str, secret: &str) -> Option<Key> {
 }
 
 impl Connection {
+    /// Whether the user has named the node.
+    pub(crate) fn is_named(&self) -> bool {
+        self.node.is_some()
+    }
+
     /// A client for a command that reads or writes data.
     pub(crate) async fn client(self) -> Result<Client, CommandError> {
         let (client, logins) = self.without_key()?;

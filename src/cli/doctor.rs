@@ -103,7 +103,10 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     let mut client = connection.admin().await?;
     client.time_limit = TIMEOUT;
     let mut findings = Vec::new();
-    if reachable(&client, &mut findings).await {
+    let is_reachable = reachable(&client, &mut findings).await;
+    if is_reachable && readiness::has_no_network(&client).await {
+        findings.push(readiness::check(&client).await);
+    } else if is_reachable {
         // This is what an operator wants to know first.
         findings.splice(..0, data::check(health::ask(screen, &client).await));
         findings.push(readiness::check(&client).await);

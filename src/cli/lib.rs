@@ -10,7 +10,7 @@
 //! | `network`, `doctor`, `placement` | members, diagnosis, replication settings |
 //! | `health`, `recover` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
-//! | `owners`, `access_keys`, `shares` | invitations, expulsions, access keys and shared links |
+//! | `secret`, `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
 //! | `purge` | the cache in front of origins |
 //! | `messages` | the message history |
 //! | `usage` | the overview in `--help`, short forms, manual pages and the reference |
@@ -34,6 +34,7 @@ mod purge;
 mod put;
 mod recover;
 mod screen;
+mod secret;
 mod shares;
 mod site;
 pub mod usage;
@@ -103,11 +104,17 @@ pub enum ClientCommand {
     /// Asks GET /readyz, and needs no key. Use it as the health check of a container.
     #[command(after_help = "Example: gossip-cdn ready --node http://127.0.0.1:7702")]
     Ready(network::ReadyArgs),
+    /// Print the settings with which nodes form a private network; without a running node, a new network secret
+    ///
+    /// On the machine of a running node, it prints that network's secret, its peers and the root key. Give these
+    /// settings to all nodes, also to those that run already.
+    #[command(after_help = "Example: gossip-cdn secret b.example.org c.example.org\n         gossip-cdn secret --new")]
+    Secret(secret::SecretArgs),
     /// Invite nodes or another owner to a closed network; prints the command to run on the new nodes
     #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d\n         gossip-cdn invite --owner ada")]
     Invite(owners::InviteArgs),
-    /// Issue, list and revoke access keys, and back up the owner key
-    #[command(after_help = "Example: gossip-cdn key create shop --bucket shop\n         gossip-cdn key backup > owner.key")]
+    /// Issue, list and revoke access keys
+    #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
     /// Save an access key for a node, and make that node the default; reads the key from the terminal or standard input
     #[command(after_help = "Example: gossip-cdn login https://files.example.org")]
@@ -197,14 +204,14 @@ pub enum MemberCommand {
     #[command(after_help = "Example: gossip-cdn member drain --node http://127.0.0.1:7702")]
     Drain(placement::DrainArgs),
     /// Remove dead or departed members from the member list of every node
-    #[command(after_help = "Example: gossip-cdn member forget 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
+    #[command(after_help = "Example: gossip-cdn member forget box41 5f0a9fa1")]
     Forget(network::ForgetArgs),
     /// Permanently expel nodes, or a guest owner and all its nodes, from a closed network
     ///
     /// Use it for a stolen machine; for a broken one, use `forget`. An expelled node knows its owner's secrets. So
-    /// expelling one of your own nodes invalidates all your issued keys, and you must change the root key on all
-    /// remaining nodes. The command lists these keys, and asks for confirmation.
-    #[command(after_help = "Example: gossip-cdn member expel 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
+    /// expelling one of your own nodes invalidates all your issued keys, and you must replace the network
+    /// secret and the root key. The command lists these keys, and asks for confirmation.
+    #[command(after_help = "Example: gossip-cdn member expel box41")]
     Expel(owners::ExpelArgs),
 }
 
@@ -257,6 +264,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Member(MemberCommand::Ls(arguments)) => network::members(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Introduce(arguments)) => network::introduce(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Forget(arguments)) => network::forget(&screen, arguments).await,
+        ClientCommand::Secret(arguments) => secret::run(&screen, arguments).await,
         ClientCommand::Invite(arguments) => owners::invite(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Expel(arguments)) => owners::expel(&screen, arguments).await,
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,

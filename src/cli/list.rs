@@ -144,21 +144,15 @@ pub(crate) async fn rm(screen: &Screen, arguments: RmArgs) -> Outcome {
     for name in &arguments.blobs {
         ids.push(client.resolve(name).await?.id);
     }
-    delete(screen, &client, "/blobs", ids.iter(), "").await
+    delete(screen, &client, "/blobs", ids.iter()).await
 }
 
 /// Deletes these ids in `folder`, with `query` after each path. Reports each refusal and continues, unless the node is
 /// unreachable.
-pub(crate) async fn delete(
-    screen: &Screen,
-    client: &Client,
-    folder: &str,
-    ids: impl Iterator<Item = impl Display>,
-    query: &str,
-) -> Outcome {
+pub(crate) async fn delete(screen: &Screen, client: &Client, folder: &str, ids: impl Iterator<Item = impl Display>) -> Outcome {
     let mut tally = Tally::default();
     for id in ids {
-        match client.perform(Method::DELETE, &format!("{folder}/{id}{query}")).await {
+        match client.perform(Method::DELETE, &format!("{folder}/{id}")).await {
             Ok(_) => {}
             Err(error @ CommandError::Unreachable(_)) => return Err(error),
             Err(error) => {

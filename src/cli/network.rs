@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use awc::http::{Method, StatusCode};
 use clap::Args;
-use gossip_cdn_model::NodeId;
 use gossip_cdn_schema::map::Map;
-use gossip_cdn_schema::members::{MemberResponse, Members};
+use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -23,6 +22,8 @@ use super::{Connection, Outcome};
 const WATCH: Duration = Duration::from_secs(1);
 /// How long `ready` waits for an answer.
 const READY: Duration = Duration::from_secs(5);
+/// The fewest digits that can stand for an id.
+const SHORTEST_PREFIX: usize = 4;
 /// Moves the cursor home and clears what is below it.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
@@ -70,6 +71,9 @@ pub struct ReadyArgs {
 /// Arguments of `member ls`.
 #[derive(Debug, Args)]
 pub struct MembersArgs {
+    /// Also list the former members that other nodes have replaced
+    #[arg(long)]
+    all: bool,
     /// Refresh every second, until interrupted
     #[arg(long)]
     watch: bool,
@@ -93,15 +97,12 @@ pub struct IntroduceArgs {
 /// Arguments of `forget`.
 #[derive(Debug, Args)]
 pub struct ForgetArgs {
-    /// Node ids, as shown by `gossip-cdn member ls`
-    #[arg(required = true, value_name = "ID")]
-    members: Vec<NodeId>,
+    /// Nodes by their names or the start of their ids, as shown by `gossip-cdn member ls`
+    #[arg(required = true, value_name = "NODE")]
+    members: Vec<String>,
     /// Forget the nodes even if they may have the only copies of some files
     #[arg(long)]
     yes: bool,
-    /// Forget a node even if no other one has the owner key. Without a backup of that key, no node can ever join again
-    #[arg(long)]
-    without_owner_key: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -141,15 +142,16 @@ fn flatten(name: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
 }
 
 pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome {
-    let MembersArgs { watch, json, connection } = arguments;
+    let MembersArgs { all, watch, json, connection } = arguments;
     let client = connection.admin().await?;
     let mut every = tokio::time::interval(WATCH);
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut reached = false;
     loop {
         every.tick().await;
-        match named_members(&client).await {
-            Ok(found) => {
+        match NamedMembers::ask(&client).await {
+            Ok(NamedMembers(mut found)) => {
+                found.retain(|named| all || !named.member.replaced);
                 reached = true;
                 let clear = if watch && is_watched() { CLEAR } else { "" };
                 screen.raw(&if json { format!("{}\n", json!({ "members": found })) } else { format!("{clear}{}", rows(found)) })?;
@@ -174,14 +176,35 @@ struct NamedMember {
     protocol: Option<u32>,
 }
 
-async fn named_members(client: &Client) -> Result<Vec<NamedMember>, CommandError> {
-    let map: Map = client.json("/network").await?;
-    let known: Members = client.json("/members").await?;
-    let named = |member: MemberResponse| {
-        let report = map.node(&member.id).map(|node| node.report.clone()).unwrap_or_default();
-        NamedMember { member, name: report.name, version: report.version, protocol: report.protocol }
-    };
-    Ok(known.members.into_iter().map(named).collect())
+/// All members that a node knows.
+#[derive(Debug)]
+pub(crate) struct NamedMembers(Vec<NamedMember>);
+
+impl NamedMembers {
+    pub(crate) async fn ask(client: &Client) -> Result<Self, CommandError> {
+        let map: Map = client.json("/network").await?;
+        let known: Members = client.json("/members").await?;
+        let named = |member: MemberResponse| {
+            let report = map.node(&member.id).map(|node| node.report.clone()).unwrap_or_default();
+            NamedMember { name: member.given_name.clone().or(report.name), member, version: report.version, protocol: report.protocol }
+        };
+        Ok(Self(known.members.into_iter().map(named).collect()))
+    }
+
+    /// The id of the one member that has this name, or whose id begins with it. A name does not mean a former member
+    /// while a present one has it.
+    pub(crate) fn find(&self, word: &str) -> Result<String, CommandError> {
+        let has_name = |named: &NamedMember| named.name.as_deref() == Some(word);
+        let is_present = |named: &NamedMember| !matches!(named.member.state, MemberStatus::Forgotten | MemberStatus::Expelled);
+        let is_taken = self.0.iter().any(|named| has_name(named) && is_present(named));
+        let has_prefix = |named: &NamedMember| word.len() >= SHORTEST_PREFIX && named.member.id.starts_with(&word.to_ascii_lowercase());
+        let meant = self.0.iter().filter(|named| has_prefix(named) || has_name(named) && is_present(named) == is_taken);
+        match Vec::from_iter(meant.map(|named| printable(&named.member.id))).as_slice() {
+            [id] => Ok(id.clone()),
+            [] => Err(CommandError::NotFound(format!("no member has the name or id {}; see `gossip-cdn member ls`", printable(word)))),
+            ids => Err(CommandError::Usage(format!("{} means several members, so use an id: {}", printable(word), ids.join(", ")))),
+        }
+    }
 }
 
 pub(crate) async fn introduce(screen: &Screen, IntroduceArgs { other, connection }: IntroduceArgs) -> Outcome {
@@ -200,6 +223,8 @@ pub(crate) async fn call(screen: &Screen, client: &Client, other: &NodeUrl) -> O
 
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
+    let named = NamedMembers::ask(&client).await?;
+    let ids: Vec<String> = arguments.members.iter().map(|word| named.find(word)).collect::<Result<_, _>>()?;
     if !arguments.yes {
         let health = health::ask(screen, &client).await?;
         if health.counting || health.files.is_none_or(|files| files.unavailable > 0) {
@@ -210,8 +235,7 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
             )));
         }
     }
-    let query = if arguments.without_owner_key { "?without_owner_key=true" } else { "" };
-    delete(screen, &client, "/members", arguments.members.iter(), query).await
+    delete(screen, &client, "/members", ids.iter()).await
 }
 
 fn rows(mut found: Vec<NamedMember>) -> String {
@@ -252,6 +276,25 @@ mod tests {
         let mut rows = Vec::new();
         flatten("", &json!({"id": "x", "disk": {"free": 3}, "peers": ["a"], "advertise": null}), &mut rows);
         assert_eq!(table(&rows), "advertise  -\ndisk.free  3\nid         x\npeers      [\"a\"]\n");
+    }
+
+    #[test]
+    fn a_member_is_named_by_its_name_or_the_start_of_its_id_if_that_is_unique() {
+        let member = |(id, name, state): (&str, &str, _)| NamedMember {
+            member: MemberResponse { id: id.into(), state, ..Default::default() },
+            name: Some(name.into()),
+            ..Default::default()
+        };
+        let (gone, dead) = (MemberStatus::Forgotten, MemberStatus::Dead);
+        let known =
+            [("aaaa1", "box", gone), ("aaaa2", "box", dead), ("bbbb1", "twin", dead), ("cccc1", "twin", dead), ("dddd1", "old", gone)];
+        let known = NamedMembers(known.map(member).into());
+        for (word, id) in [("box", "aaaa2"), ("aaaa1", "aaaa1"), ("BBBB", "bbbb1"), ("old", "dddd1")] {
+            assert_eq!(known.find(word).unwrap(), id);
+        }
+        for word in ["aaaa", "twin", "bbb", "other", ""] {
+            assert!(known.find(word).is_err(), "{word}");
+        }
     }
 
     #[test]

@@ -1,27 +1,22 @@
-//! The commands that control who belongs to a closed (invitation-only) network: `invite`, `expel` and
-//! `key backup`.
+//! The commands that control who belongs to a closed (invitation-only) network: `invite` and `member expel`.
 
 use std::collections::BTreeSet;
-use std::str::FromStr;
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_model::NodeId;
 use gossip_cdn_model::admission::Invitation;
 use gossip_cdn_model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::access::{AccessKeysResponse, KeyState};
-use gossip_cdn_schema::members::{InvitationResponse, KeyBackup, MemberResponse, MemberStatus, Members};
-use gossip_cdn_schema::status::Standing;
+use gossip_cdn_schema::members::{InvitationResponse, MemberResponse, MemberStatus, Members};
+use gossip_cdn_schema::secrets::SECRETS;
 use gossip_cdn_schema::time::Span;
 
 use super::address::NodeUrl;
 use super::error::{CommandError, Tally};
+use super::network::NamedMembers;
 use super::screen::{Screen, printable, table};
 use super::shares::is_local;
 use super::{Connection, Outcome};
-
-/// The advice for a node that alone has its owner's key, and has never exported it.
-pub(crate) const BACK_UP: &str = "run `(umask 077; gossip-cdn key backup > owner.key)`, and keep that file on another machine";
 
 /// Arguments of `invite`.
 #[derive(Debug, Args)]
@@ -50,9 +45,10 @@ pub struct InviteArgs {
 /// Arguments of `expel`.
 #[derive(Debug, Args)]
 pub struct ExpelArgs {
-    /// Node ids or guest names, as shown by `gossip-cdn member ls`
-    #[arg(required = true, value_name = "ID|OWNER")]
-    expelled: Vec<Expelled>,
+    /// Nodes by their names or the start of their ids, or guests by their names, as shown by
+    /// `gossip-cdn member ls --all`
+    #[arg(required = true, value_name = "NODE|OWNER")]
+    expelled: Vec<String>,
     /// Do not ask for confirmation; required if standard input is not a terminal
     #[arg(long)]
     yes: bool,
@@ -60,35 +56,29 @@ pub struct ExpelArgs {
     connection: Connection,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 enum Expelled {
-    Node(NodeId),
+    Node(String),
     Guest(String),
 }
 
 impl Expelled {
-    /// The members that are meant; an error if there are none.
-    fn nodes<'a>(&self, known: &'a Members) -> Result<Vec<&'a MemberResponse>, CommandError> {
-        let (field, value) = match self {
-            Self::Node(id) => ("id", id.to_string()),
-            Self::Guest(name) => ("owner", name.clone()),
-        };
-        let nodes = Vec::from_iter(known.members.iter().filter(|member| match self {
-            Self::Node(_) => member.id == value,
-            Self::Guest(name) => member.owner.as_ref() == Some(name),
-        }));
-        if nodes.is_empty() {
-            return Err(CommandError::NotFound(format!("no member has the {field} {value}; see `gossip-cdn member ls`")));
+    /// The guest or the node that a word names. A word that names both is refused.
+    fn find(word: &str, known: &Members, named: &NamedMembers) -> Result<Self, CommandError> {
+        let is_guest = is_name(word) && known.members.iter().any(|member| member.owner.as_deref() == Some(word));
+        match named.find(word) {
+            Ok(_) if is_guest => Err(CommandError::Usage(format!("{word} names a guest and a node; expel the nodes by their ids"))),
+            Err(_) if is_guest => Ok(Self::Guest(word.to_owned())),
+            found => found.map(Self::Node),
         }
-        Ok(nodes)
     }
-}
 
-impl FromStr for Expelled {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse().map(Self::Node).or_else(|_| name(text).map(Self::Guest)).map_err(|_| "expected a node id or a guest name")
+    /// The members that are meant.
+    fn nodes<'a>(&self, known: &'a Members) -> Vec<&'a MemberResponse> {
+        Vec::from_iter(known.members.iter().filter(|member| match self {
+            Self::Node(id) => member.id == *id,
+            Self::Guest(name) => member.owner.as_ref() == Some(name),
+        }))
     }
 }
 
@@ -109,7 +99,6 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
     let client = connection.admin().await?;
-    let (known, standing): (Members, Standing) = (client.json("/members").await?, client.json("/status").await?);
     let answer: InvitationResponse = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     let invitation = printable(&answer.invitation);
     // `echo` is built into the shell, so the invitation does not appear in the process list.
@@ -126,10 +115,6 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
              machines, restart the node with --listen 0.0.0.0:7701, and create a new invitation.",
         );
     }
-    if known.key_holders() == 1 && standing.owner_key_exported.is_none() {
-        screen
-            .note(&format!("Only this node has the owner key, without which no node can join. When the new nodes have joined, {BACK_UP}."));
-    }
     match at {
         Some(newcomer) => super::network::call(screen, &client, &newcomer).await,
         None => Ok(Tally::default()),
@@ -139,10 +124,9 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
 pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection }: ExpelArgs) -> Outcome {
     let client = connection.admin().await?;
     let known: Members = client.json("/members").await?;
-    let mut nodes = Vec::new();
-    for target in &expelled {
-        nodes.extend(target.nodes(&known)?);
-    }
+    let named = NamedMembers::ask(&client).await?;
+    let expelled: Vec<Expelled> = expelled.iter().map(|word| Expelled::find(word, &known, &named)).collect::<Result<_, _>>()?;
+    let nodes = Vec::from_iter(expelled.iter().flat_map(|target| target.nodes(&known)));
     let keys: AccessKeysResponse = client.json("/-/keys").await?;
     let ends_keys = nodes.iter().any(|node| known.is_own(node) && node.state != MemberStatus::Expelled);
     screen.note(&consequences(&nodes, ends_keys.then_some(&keys)));
@@ -154,7 +138,7 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
             Expelled::Node(id) => (format!("/members/{id}/expel"), format!("{id} is expelled.")),
             Expelled::Guest(name) => {
                 let numbers: BTreeSet<_> =
-                    target.nodes(&known)?.into_iter().filter_map(|node| node.owner_number.as_deref().map(printable)).collect();
+                    target.nodes(&known).into_iter().filter_map(|node| node.owner_number.as_deref().map(printable)).collect();
                 let done = format!(
                     "All nodes of {name} are expelled. The blobs of {name} remain until you delete them; `gossip-cdn ls --all | grep \
                      -e {}` lists them.",
@@ -167,12 +151,18 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
         screen.note(&done);
     }
     if ends_keys {
-        screen.note(
-            "All your issued keys are now invalid. Replace them with `gossip-cdn key create`. A root key still works: if the \
-             expelled node had it, and your other nodes still have the same one, change it on all of them now, and restart them.",
-        );
+        screen.note(&stolen_secrets());
     }
     Ok(Tally::default())
+}
+
+/// What has become of the secrets of an expelled node, and what is left for the operator.
+fn stolen_secrets() -> String {
+    let mut text = "All your issued keys are now invalid. Replace them with `gossip-cdn key create`. The node also held:".to_owned();
+    for secret in SECRETS {
+        text += &format!("\n  {}: {}", secret.name, secret.remedy.unwrap_or("ended or replaced by the expulsion"));
+    }
+    text
 }
 
 /// What the expulsion of these nodes does. `keys` are the issued keys, if it invalidates them.
@@ -193,22 +183,7 @@ fn consequences(nodes: &[&MemberResponse], keys: Option<&AccessKeysResponse>) ->
         text += "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
     }
     if nodes.iter().any(|node| node.has_owner_key) {
-        text += "A node here has its owner's key, with which a thief can invite new nodes of that owner: see docs/security.md.\n";
+        text += "The machine has the network secret, with which a thief can add nodes. Replace it too: see docs/running.md.\n";
     }
     text.trim_end().to_owned()
-}
-
-pub(crate) async fn back_up(screen: &Screen, connection: Connection) -> Outcome {
-    let client = connection.admin().await?;
-    let KeyBackup { key } = client.change(Method::POST, "/key/backup").await?;
-    screen.line(&printable(&key))?;
-    // The export matters most when the node's disk is failing, so it does not depend on a write there.
-    if let Err(error) = client.success(client.write(Method::POST, "/key/backup/confirm").send()).await {
-        screen.note(&format!("The key is complete, but the node could not record its export, and will remind you again: {error}"));
-    }
-    screen.note(
-        "Keep this key secret, and store it away from this machine. It never expires. To restore it, save it in a \
-         file and start a node with `--join FILE`. The backup lists the current members. Make a new one when they change.",
-    );
-    Ok(Tally::default())
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_model::layout::CopyCount;
-use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::{CapacityResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
@@ -104,11 +103,6 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
         Some(uploads) if force => screen.line(&format!("{} holds no more copies, but shutting it down ends {uploads}", client.node))?,
         // An upload has begun just before the drain.
         Some(_) => check_uploads(&shown)?,
-    }
-    let known: Members = client.json("/members").await?;
-    if known.key_holders() == 1 && known.own_entry().is_some_and(|own| own.has_owner_key) {
-        screen
-            .note("No other node has the owner key. Restart one with `--join owner.key` (your key backup), so that nodes can still join.");
     }
     Ok(Tally::default())
 }

@@ -18,7 +18,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Servers", &["demo", "node", "bootstrap"]),
     ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
     ("Web sites and caches", &["publish", "site", "purge"]),
-    ("Access", &["login", "logout", "key", "invite"]),
+    ("Access", &["login", "logout", "key", "secret", "invite"]),
     ("Operation", &["doctor", "status", "ready", "member", "data", "backup", "restore"]),
     ("Other commands", &["message", "completions"]),
 ];

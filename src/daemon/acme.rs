@@ -8,6 +8,7 @@
 //!    been issued.
 //! 4. Each failure logs one line. The pause between attempts grows from `FIRST_PAUSE` to `LONGEST_PAUSE`. During
 //!    a pause, the node still takes a certificate that another node has obtained.
+//! 5. After an expulsion, and under a new network secret, every certificate is due at once, and gets a new key.
 
 mod calls;
 mod certificates;
@@ -32,7 +33,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::certificates::Certificates;
 use self::certificates::{Answer, Question};
-use self::issued::Issued;
+use self::issued::{Generation, Issued};
 
 /// The directory of Let's Encrypt.
 pub const DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -87,15 +88,22 @@ enum AcmeError {
 /// ever, on a thread with a local task set: an arbiter.
 pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, names: impl Fn() -> Vec<String>) {
     let (service, account, mut running) = (Rc::new(service), Rc::default(), BTreeMap::<String, JoinHandle<()>>::new());
+    let mut generation = Generation::default();
     loop {
-        certificates.set_names(names());
-        let names = certificates.names();
-        running.extract_if(.., |name, _| !names.contains(name)).for_each(|(_, task)| task.abort());
-        for name in names {
-            let (certificates, service, account) = (Arc::clone(&certificates), Rc::clone(&service), Rc::clone(&account));
-            running
-                .entry(name.clone())
-                .or_insert_with(|| actix_rt::spawn(Box::pin(Renewer { name, certificates, service, account }.run())));
+        // The core does not answer while the store is being reopened.
+        if let Ok((owner_key, expulsions)) = service.key_generation().await {
+            let has_changed = std::mem::replace(&mut generation, Generation { owner_key, expulsions }) != generation;
+            certificates.set_names(names());
+            let names = certificates.names();
+            for (name, task) in running.extract_if(.., |name, _| has_changed || !names.contains(name)) {
+                task.abort();
+                certificates.change(&name, |slot| slot.is_ordering = false);
+            }
+            for name in names {
+                let (certificates, service, account) = (Arc::clone(&certificates), Rc::clone(&service), Rc::clone(&account));
+                let renewer = Renewer { name: name.clone(), generation, certificates, service, account };
+                running.entry(name).or_insert_with(|| actix_rt::spawn(Box::pin(renewer.run())));
+            }
         }
         sleep(LOOK).await;
     }
@@ -104,6 +112,7 @@ pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, names
 /// Gets the certificate of one name, and renews it.
 struct Renewer {
     name: String,
+    generation: Generation,
     certificates: Arc<Certificates>,
     service: Rc<Service>,
     /// Held while the node's account is looked up or made.
@@ -142,8 +151,9 @@ impl Renewer {
         let start = Instant::now();
         loop {
             let answers = sharing::ask_all(&self.service, &self.question(None)).await;
-            let newest = answers.iter().filter_map(|(answer, _)| Issued::read(answer.pem.clone()?).ok()).max_by_key(|issued| issued.until);
-            if let Some(issued) = newest.filter(|new| self.certificates.issued(&self.name).is_none_or(|own| new.until > own.until)) {
+            let theirs = answers.iter().filter_map(|(answer, _)| Issued::read(answer.pem.clone()?).ok());
+            let newest = theirs.filter(|issued| issued.generation == self.generation).max_by_key(|issued| issued.until);
+            if let Some(issued) = newest.filter(|new| self.unexposed().is_none_or(|own| new.until > own.until)) {
                 tracing::info!(name = self.name, valid_until = rfc3339(issued.until), "got a certificate from another node");
                 self.install(issued).await;
                 return false;
@@ -162,8 +172,13 @@ impl Renewer {
         Question { name: self.name.clone(), directory: self.certificates.settings.directory.clone(), challenge }
     }
 
+    /// The certificate in use, unless a node that is no longer trusted has its key.
+    fn unexposed(&self) -> Option<Arc<Issued>> {
+        self.certificates.issued(&self.name).filter(|issued| !issued.generation.is_exposed_in(self.generation))
+    }
+
     fn until_due(&self) -> Duration {
-        Duration::from_millis(self.certificates.issued(&self.name).map_or(0, |issued| issued.due.0.saturating_sub(crate::wall().0)))
+        Duration::from_millis(self.unexposed().map_or(0, |issued| issued.due.0.saturating_sub(crate::wall().0)))
     }
 
     async fn install(&self, issued: Issued) {
@@ -194,7 +209,7 @@ impl Renewer {
         let mut order = self.account(client).await?.new_order(&NewOrder::new(&names)).await?;
         self.prove(&mut order).await?;
         let key = order.finalize().await?;
-        Ok(key + &order.poll_certificate(&POLLING).await?)
+        Ok(self.generation.label() + &key + &order.poll_certificate(&POLLING).await?)
     }
 
     /// The account of this node's key. The authority makes one if it knows none (RFC 8555 section 7.3.1).

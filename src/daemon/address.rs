@@ -6,6 +6,7 @@
 //! 3. A node that listens on a wildcard address advertises the local address that has a route to the nodes it knows of.
 //!    If those are all on loopback, it uses the address of the default route. If it knows of none, a locked node does
 //!    the same, and an open node requires `--advertise`.
+//! 4. A node with `--peers` that listens on all IPv4 addresses also listens on IPv6 if its peers may need that.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use gossip_cdn_store::Store;
 use tokio::task::spawn_blocking;
 
 use crate::StartError;
-use crate::config::{Join, NodeConfig};
+use crate::config::NodeConfig;
 use crate::enrolment::known_members;
 
 /// How often a starting node checks whether the network is up.
@@ -44,9 +45,10 @@ impl Contacts {
     /// `store` is the node's data folder, unless that is new or not open yet.
     pub(super) fn of(config: &NodeConfig, store: Option<&Store>) -> Result<Self, StartError> {
         let credentials = store.and_then(|store| store.identity().node_credentials);
-        let is_locked = config.locks() || credentials.is_some();
+        let is_locked = config.locks() || !config.peers.is_empty() || credentials.is_some();
         let mut urls = config.bootstraps_in_use(is_locked).to_vec();
-        urls.extend(config.join.iter().flatten().flat_map(Join::addresses));
+        urls.extend(config.peers.iter().map(|peer| format!("http://{peer}")));
+        urls.extend(config.join.iter().flatten().flat_map(|invitation| &invitation.entrances).map(|entrance| entrance.address.clone()));
         let members = store.map(known_members).transpose()?.unwrap_or_default();
         if members.is_empty() {
             urls.extend(credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address));
@@ -62,10 +64,27 @@ impl Contacts {
         let (urls, advertise) = (self.urls.clone(), config.advertise.clone());
         // The system's name lookup can block.
         let chosen = spawn_blocking(move || wildcard_for(&urls, listening, may_widen, advertise.as_deref()));
-        let Some(wildcard) = chosen.await.map_err(std::io::Error::other)?? else { return Ok(listener) };
+        let mut ip = chosen.await.map_err(std::io::Error::other)??.unwrap_or(listening.ip());
+        if ip == Ipv4Addr::UNSPECIFIED && !config.peers.is_empty() && config.lan.is_none() {
+            let peers = config.peers.clone();
+            if spawn_blocking(move || may_need_ipv6(&peers)).await.map_err(std::io::Error::other)? {
+                ip = Ipv6Addr::UNSPECIFIED.into();
+            }
+        }
+        if ip == listening.ip() {
+            return Ok(listener);
+        }
         drop(listener);
-        serve::listen(SocketAddr::new(wildcard, listening.port())).map_err(StartError::Listen)
+        serve::listen(SocketAddr::new(ip, listening.port())).map_err(StartError::Listen)
     }
+}
+
+/// Whether this machine has IPv6, and the peers have no IPv4 address. Names that do not resolve yet are judged by the
+/// machine's routes. Blocks.
+fn may_need_ipv6(peers: &[String]) -> bool {
+    let found = Vec::from_iter(peers.iter().flat_map(|peer| resolve(peer)));
+    let lacks_ipv4 = if found.is_empty() { route_to(&UNROUTED, true).is_none() } else { found.iter().all(SocketAddr::is_ipv6) };
+    lacks_ipv4 && UdpSocket::bind("[::]:0").is_ok()
 }
 
 /// The wildcard address on which the node must listen, so that the nodes at `urls` can reach it. `None` if it can stay
@@ -155,7 +174,7 @@ fn route_to(hosts: &[impl AsRef<str>], is_ipv4: bool) -> Option<IpAddr> {
 }
 
 /// The addresses of a base URL or an authority, whose port is 80 unless it names another. Blocks.
-fn resolve(url: &str) -> Vec<SocketAddr> {
+pub(crate) fn resolve(url: &str) -> Vec<SocketAddr> {
     let authority = url.split_once("://").map_or(url, |(_, authority)| authority);
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let found = if has_port { authority.to_socket_addrs() } else { format!("{authority}:80").to_socket_addrs() };

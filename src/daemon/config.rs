@@ -12,8 +12,10 @@ mod hosts;
 mod join;
 mod lan;
 mod origins;
+mod peers;
 mod remote_tier;
 mod root_key;
+mod secret;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,11 +31,10 @@ use flags::read_file;
 use gossip_cdn_cache::OriginConfig;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
+use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
-use gossip_cdn_protocol::model::member::{MAX_ADDRESS, is_base_url};
+use gossip_cdn_protocol::model::member::{MAX_ADDRESS, MAX_NAME, is_base_url, is_node_name};
 use gossip_cdn_protocol::model::object;
-use gossip_cdn_runtime::enrolment::Password;
-use gossip_cdn_schema::members::{MAX_NAME, is_node_name};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
@@ -41,13 +42,13 @@ use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
 use gossip_cdn_service::auth::{FAILED_LOGINS, LinkAliases, RootKey};
 use gossip_cdn_store::{Pace, Reserve};
-pub use join::Join;
 pub use lan::LanSetting;
 pub use origins::OriginSources;
 use rustls::pki_types::DnsName;
 
 pub use self::remote_tier::{Provider, RemoteTierConfig};
 pub use self::root_key::{ConfiguredKey, ROOT_KEY_HELP};
+pub use self::secret::Secrets;
 use crate::acme::{self, AcmeSettings};
 use crate::address::Advertised;
 
@@ -101,6 +102,8 @@ pub struct ConfigError(String);
 pub struct NodeConfig {
     /// The name under which people see the node.
     pub name: String,
+    /// Whether the operator has chosen that name. Only then does it tell that the node replaces another one.
+    pub is_name_given: bool,
     /// Where to listen, if the operator has chosen that; port 0 takes a free one.
     pub listen: Option<SocketAddr>,
     /// The data folder; if `None`, one named after the port, which is known only when it is bound.
@@ -111,8 +114,13 @@ pub struct NodeConfig {
     pub bootstrap_unsaid: bool,
     /// Whether to found a closed network, if the node belongs to none.
     pub closed: bool,
-    /// How to join a closed network, or why `--join` cannot be used. A node that has joined does not need it any more.
-    pub join: Option<Result<Join, ConfigError>>,
+    /// The invitation to a closed network, or why `--join` cannot be used. A node that has joined does not need it any
+    /// more.
+    pub join: Option<Result<Invitation, ConfigError>>,
+    /// The network secret, and the one that it replaces.
+    pub secrets: Option<Secrets>,
+    /// The hosts and ports of the nodes that this one looks for, which may include itself.
+    pub peers: Vec<String>,
     /// The base URL under which other nodes reach this one, if it does not follow from `listen`.
     pub advertise: Option<String>,
     /// The public base URL of this node, if it has a fixed one.
@@ -207,8 +215,8 @@ impl NodeConfig {
         let closed = flags.closed || file.closed;
         let remote_tier = flags.payloads.as_deref().or(file.payloads.as_deref()).map(RemoteTierConfig::new).transpose()?;
         let key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
-        let has_root_key = key.as_ref().is_some_and(|key| key.root.is_some());
-        let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| Join::read(given, has_root_key));
+        let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| join::read(given));
+        let secrets = secret::find(&flags.secret_variables, &file)?;
         let warnings = warnings(&flags, &by_hand, &file, key.is_some());
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
         let origin_sources = OriginSources::new(&flags);
@@ -227,9 +235,13 @@ impl NodeConfig {
         let cache = within("--cache", flags.cache.or(file.cache).unwrap_or(CACHE), CACHE_LEAST, CACHE_MOST)?;
         let workers = flags.workers.or(file.workers);
         let (hosts, sites) = hosts::read(stronger(flags.host, file.host))?;
+        let (name, listen) = (flags.name.or(file.name), flags.listen.or(file.listen));
         let config = Self {
-            name: node_name(flags.name.or(file.name))?,
-            listen: flags.listen.or(file.listen),
+            is_name_given: name.is_some(),
+            name: node_name(name)?,
+            listen,
+            secrets,
+            peers: peers::read(&stronger(flags.peers, file.peers), listen.unwrap_or(LISTEN).port())?,
             data: flags.data.or(file.data),
             bootstrap_unsaid: bootstrap.is_none(),
             bootstrap: bootstrap.unwrap_or_else(|| vec![BOOTSTRAP.into()]),
@@ -303,7 +315,7 @@ impl NodeConfig {
 
     /// Whether the configuration locks the node. A node of a closed network is locked in any case.
     pub fn locks(&self) -> bool {
-        self.key.is_some() || self.closed || self.join.is_some()
+        self.key.is_some() || self.closed || self.join.is_some() || self.secrets.is_some()
     }
 
     /// The bootstrap nodes that the operator has named, without the default one.
@@ -316,9 +328,9 @@ impl NodeConfig {
         if is_locked { self.named_bootstraps() } else { &self.bootstrap }
     }
 
-    /// The root key, in the form with which nodes prove to each other that they have it.
-    pub fn password(&self) -> Option<Password> {
-        self.root_key().map(|key| Password::new(&key.id, key.secret.reveal()))
+    /// Whether a locked node with these settings would begin a network of its own if its data folder were empty.
+    fn founds_if_empty(&self) -> bool {
+        self.peers.is_empty() && self.join.is_none() && (self.locks() || self.named_bootstraps().is_empty())
     }
 
     fn root_key(&self) -> Option<&RootKey> {
@@ -346,6 +358,12 @@ impl NodeConfig {
         }
         if self.closed && self.join.is_some() {
             return Err(ConfigError("--closed creates a network, and --join joins one: use only one of them".into()));
+        }
+        if self.closed && !self.peers.is_empty() {
+            return Err(ConfigError("--closed creates a network alone, and --peers names other nodes: remove --closed".into()));
+        }
+        if self.secrets.is_some() && self.join.is_some() {
+            return Err(ConfigError("a node with the network secret needs no invitation: remove --join (GOSSIP_CDN_JOIN)".into()));
         }
         for (flag, url) in
             self.bootstrap.iter().map(|url| ("--bootstrap", url)).chain(self.advertise.iter().map(|url| ("--advertise", url)))
@@ -381,9 +399,13 @@ impl NodeConfig {
             admin_key,
             link_aliases: LinkAliases::default(),
             unconfirmed: Default::default(),
+            unfilled: Default::default(),
             max_requests: self.max_connections.or_else(|| closed.then(default_max_connections)).map(|most| most / 2),
             failed_logins: self.failed_logins,
             is_locked: closed,
+            peers: self.peers.clone(),
+            has_configured_secret: self.secrets.is_some(),
+            founds_if_empty: closed && self.founds_if_empty(),
             is_exposed: !closed && self.listen.is_some_and(|listen| !listen.ip().to_canonical().is_loopback()),
             public_blobs: self.public_blobs,
             root_key: self.root_key().cloned(),
@@ -442,7 +464,8 @@ impl BootstrapConfig {
 fn warnings(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs, has_key: bool) -> Vec<String> {
     let has_invitation = |layer: &NodeArgs| layer.join.as_deref().and_then(join::invitation_in).is_some();
     let is_readable = |path: &&PathBuf| std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0);
-    let readable = flags.config.as_ref().filter(is_readable).filter(|_| file.root_secret.is_some() || has_invitation(file));
+    let readable =
+        flags.config.as_ref().filter(is_readable).filter(|_| file.root_secret.is_some() || file.secret.is_some() || has_invitation(file));
     let listed = "other users of this machine can see the invitation in the process list; pass it to --join in a file instead";
     let warnings = [
         readable
@@ -539,6 +562,7 @@ mod tests {
         let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
         let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
         cli.node.key_variables = root_key::KeyVariables::default();
+        cli.node.secret_variables = secret::SecretVariables::default();
         let by_hand = |name: &str| matches.value_source(name) == Some(clap::parser::ValueSource::CommandLine);
         NodeConfig::resolve(cli.node, by_hand).map_err(|error| error.to_string())
     }
@@ -638,6 +662,9 @@ mod tests {
             ("--cache 1", "--cache"),
             ("--workers 1000", "--workers"),
             ("--name a/b", "--name"),
+            ("--peers a/b", "--peers"),
+            ("--peers a --closed", "--closed"),
+            ("--secret x", "unexpected argument"),
             ("--bootstrap https://a", "--bootstrap"),
             ("--bootstrap 10.0.0.1:7700", "--bootstrap"),
             ("--advertise http://a/b", "--advertise"),
@@ -699,7 +726,7 @@ mod tests {
             assert!(warnings(secret, 0o644).contains("chmod"));
             assert_eq!(warnings(secret, 0o640), "");
         }
-        assert_eq!(warnings("join = \"http://a:1\"", 0o644), "");
+        assert_eq!(warnings("peers = [\"a\"]", 0o644), "");
         assert!(resolve("--join gcdn1x").unwrap().warnings.concat().contains("process list"));
         assert_eq!(resolve("--join /invitation").unwrap().warnings.concat(), "");
     }

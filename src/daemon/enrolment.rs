@@ -1,53 +1,128 @@
 //! Opens the data folder, and decides which network the node belongs to.
 //!
-//! 1. A folder of a closed network stays in that network, whatever the configuration says.
-//! 2. A node with a root key never runs in an open network, and never accepts a public invitation by itself.
+//! | a new folder, and in the configuration | the node |
+//! |---|---|
+//! | the network secret and peers | joins their network, or founds one with them (`founding`) |
+//! | an invitation | joins that network |
+//! | a secret without peers, a root key, or `--closed` | founds a closed network alone |
+//! | none of these | is open, unless its bootstrap node has a public invitation |
+//!
+//! 1. A folder of a closed network stays in that network. The configuration decides which key of that network counts.
+//! 2. A node with a root key or a secret never runs in an open network, and never accepts a public invitation by
+//!    itself.
 //! 3. Only `--closed` and an invitation move a folder out of an open network. A root key does not, because it may be in
 //!    the environment by accident, and the move cannot be undone.
 
+mod founding;
+pub(crate) mod newcomer;
+mod repair;
+mod second_network;
+mod waiting_room;
+
+use std::net::TcpListener;
 use std::path::Path;
 
 use futures_util::future::join_all;
 use gossip_cdn_platform::clock;
-use gossip_cdn_protocol::Member;
-use gossip_cdn_protocol::model::admission::{Enrolment, Invitation, OwnerKey};
-use gossip_cdn_runtime::peers::{EnrolmentError, ask_for_invitation, public_invitation};
-use gossip_cdn_store::{Identity, OpenError, Options, Store, Writer};
+use gossip_cdn_protocol::model::admission::founding::Plan;
+use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
+use gossip_cdn_protocol::{Member, NetworkId};
+use gossip_cdn_runtime::peers::public_invitation;
+use gossip_cdn_store::{Identity, OpenError, Options, Store, Writer, set_aside};
 use tokio::task::spawn_blocking;
 
-use crate::StartError;
-use crate::config::{Join, NodeConfig};
+use self::founding::Joining;
+pub(crate) use self::second_network::SecondNetwork;
+use crate::config::{NodeConfig, Secrets};
+use crate::{Announcer, StartError};
 
-/// Opens the folder. With `--join URL`, first waits for an invitation if the node needs one.
-pub(super) async fn open(config: &NodeConfig, dir: &Path) -> Result<(Store, Writer), StartError> {
-    let is_new = Store::is_new(dir);
+/// A start whose store is not open yet.
+struct Opening<'a> {
+    config: &'a NodeConfig,
+    dir: &'a Path,
+    listener: &'a TcpListener,
+    announcer: &'a mut Announcer,
+    /// The node's key, if it needs a new one.
+    fresh_key: [u8; 32],
+}
+
+/// Opens the folder. While the node waits for its peers, it answers on the listener.
+pub(super) async fn open(
+    config: &NodeConfig,
+    dir: &Path,
+    listener: &TcpListener,
+    announcer: &mut Announcer,
+) -> Result<(Store, Writer), StartError> {
     if !dir.exists() {
         // An unmounted disk looks the same.
         tracing::info!(dir = %dir.display(), "no data folder was found; starting as a new node");
     }
-    let options = Options {
-        cluster: config.cluster.clone(),
-        cache_bytes: config.cache_bytes,
-        reserve: config.reserve,
-        space: config.space,
-        fresh_key: clock::entropy()?,
-        new_key: config.new_key,
-        entry: entry(config, is_new).await?,
-        refuses_open_folder: config.key.is_some() && !config.closed && !matches!(config.join, Some(Ok(Join::Invitation(_)))),
-    };
-    let mut opened = open_store(config, dir, options.clone()).await?;
-    // An earlier invitation may have expired before the node reached a member, and a restored node has a new key.
-    if let Some(Ok(Join::Member(address))) = &config.join
-        && !is_new
-        && (!opened.0.identity().is_admitted() || known_members(&opened.0)?.is_empty())
-    {
-        let owner = opened.0.identity().node_credentials.and_then(|credentials| credentials.owner_key());
-        drop(opened);
-        let entry = Some(Enrolment::Invited(ask(config, address, owner).await?));
-        opened = open_store(config, dir, Options { entry, new_key: false, refuses_open_folder: false, ..options }).await?;
-    }
+    set_aside::resume(dir).map_err(|source| OpenError::Io { path: dir.to_owned(), source })?;
+    let mut opening = Opening { config, dir, listener, announcer, fresh_key: clock::entropy()? };
+    let opened = match Box::pin(opening.open()).await {
+        Err(StartError::Store(error @ OpenError::Database { .. })) => {
+            Box::pin(opening.set_aside(error)).await?;
+            Box::pin(opening.open()).await
+        }
+        opened => opened,
+    }?;
     check_credentials(config, &opened.0.identity()).await?;
     Ok(opened)
+}
+
+impl Opening<'_> {
+    async fn open(&mut self) -> Result<(Store, Writer), StartError> {
+        let config = self.config;
+        let entry = match &config.secrets {
+            Some(secrets) => Some(self.entry_with_secret(secrets).await?),
+            None => entry(config, Store::is_new(self.dir)).await?,
+        };
+        let options = Options {
+            cluster: config.cluster.clone(),
+            cache_bytes: config.cache_bytes,
+            reserve: config.reserve,
+            space: config.space,
+            fresh_key: self.fresh_key,
+            new_key: config.new_key,
+            entry,
+            refuses_open_folder: (config.key.is_some() || config.secrets.is_some())
+                && !config.closed
+                && !matches!(config.join, Some(Ok(_))),
+        };
+        let opened = open_store(config, self.dir, options).await?;
+        if Joining::is_under_way(self.dir) {
+            Joining::end(self.dir)?;
+        }
+        Ok(opened)
+    }
+
+    async fn entry_with_secret(&mut self, secrets: &Secrets) -> Result<Enrolment, StartError> {
+        let (secret, has_peers) = (secrets.current.clone(), !self.config.peers.is_empty());
+        let is_new = Store::is_new(self.dir) || Joining::is_under_way(self.dir);
+        let in_network = |network| Some(Plan { network, voters: Vec::new() });
+        let (plan, entrances) = match secret.network_of_guest() {
+            Some(_) if is_new && !has_peers => {
+                return Err(StartError::Config("the secret of a guest needs --peers: set the list that `gossip-cdn secret` prints".into()));
+            }
+            Some(network) => (in_network(network), Vec::new()),
+            None if !has_peers => (in_network(new_network_id()?), Vec::new()),
+            None if !is_new => (None, Vec::new()),
+            None => {
+                let mut joining = Joining::resume(self.dir, self.fresh_key)?;
+                let (plan, entrances) = self.find_network(&mut joining, &secret).await?;
+                self.fresh_key = joining.key;
+                if plan.voters.is_empty() {
+                    newcomer::mark(self.dir)?;
+                }
+                (Some(plan), entrances)
+            }
+        };
+        Ok(Enrolment::Configured(Box::new(Configured { secret, old_secret: secrets.old.clone(), plan, entrances })))
+    }
+}
+
+fn new_network_id() -> Result<NetworkId, StartError> {
+    Ok(NetworkId::new(crate::wall().0, clock::entropy()?))
 }
 
 /// The other members of a closed network that the node has met. The old identity of a restored node is not one of them
@@ -61,32 +136,35 @@ pub(super) fn known_members(store: &Store) -> Result<Vec<Member>, StartError> {
 async fn open_store(config: &NodeConfig, dir: &Path, options: Options) -> Result<(Store, Writer), StartError> {
     let dir = dir.to_owned();
     let opened = spawn_blocking(move || Store::open(&dir, options)).await.map_err(std::io::Error::other)?;
-    opened.map_err(|error| match (error, &config.key) {
-        (error @ OpenError::OpenNetwork, Some(key)) => StartError::Config(format!(
-            "the key in {} locks this node, but {error}; choose an empty folder with --data, or remove the key to stay open, or \
-             start once with --closed (or with the command from `gossip-cdn invite`) to move this node and its data into a closed network",
-            key.source
-        )),
-        (error, _) => error.into(),
-    })
+    let source = config.key.as_ref().map_or("the network secret".to_owned(), |key| format!("the key in {}", key.source));
+    match opened {
+        Err(error @ OpenError::OpenNetwork) => Err(StartError::Config(format!(
+            "{source} locks this node, but {error}; choose an empty folder with --data, or remove the key to stay open, or start \
+             once with --closed (or with the command from `gossip-cdn invite`) to move this node and its data into a closed network"
+        ))),
+        opened => Ok(opened?),
+    }
 }
 
-/// How the node enters a closed network, if at all. Only a new node takes a public invitation, so a bootstrap node
-/// cannot move a node with data into another network.
+/// How a node without the secret enters a closed network, if at all. Only a new node takes a public invitation, so a
+/// bootstrap node cannot move a node with data into another network.
 async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
     let invitation = match (&config.join, &config.key) {
-        (Some(Ok(Join::Invitation(invitation))), _) => Some(invitation.clone()),
-        (Some(Ok(Join::Member(address))), _) if is_new => Some(ask(config, address, None).await?),
+        (Some(Ok(invitation)), _) => Some(invitation.clone()),
         (Some(Err(error)), _) if is_new => return Err(StartError::Config(error.to_string())),
         (Some(_), _) => None,
+        (None, _) if is_new && !config.peers.is_empty() => {
+            let remedy = "set GOSSIP_CDN_SECRET to what `gossip-cdn secret` prints at a member, or to a new one for a new network";
+            return Err(StartError::Config(format!("--peers needs the network secret: {remedy}")));
+        }
         (None, Some(key)) if is_new && !config.closed && !config.named_bootstraps().is_empty() => {
             return Err(StartError::Config(format!(
                 "the key in {} locks this node, but --bootstrap leads to a network that anybody can join; remove --bootstrap to \
-                 create a private network, use --join to join one, or remove the key",
+                 create a private network, use --peers or --join to join one, or remove the key",
                 key.source
             )));
         }
-        (None, _) if config.locks() => return Ok(Some(Enrolment::Found(OwnerKey::of_founder(clock::entropy()?)))),
+        (None, _) if config.locks() => return Ok(Some(Enrolment::Found(OwnerKey::of_founder(clock::entropy()?, new_network_id()?)))),
         (None, _) if is_new => {
             let answers = join_all(config.bootstrap.iter().map(|address| public_invitation(address))).await;
             answers.into_iter().flatten().min_by_key(Result::is_err).transpose().map_err(StartError::Config)?
@@ -96,29 +174,28 @@ async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, S
     Ok(invitation.map(Enrolment::Invited))
 }
 
-async fn ask(config: &NodeConfig, address: &str, owner: Option<OwnerKey>) -> Result<Invitation, StartError> {
-    let (key, password) = config.key.as_ref().zip(config.password()).expect("--join accepts a URL only with a root key");
-    Box::pin(ask_for_invitation(address, &password, &config.cluster, owner)).await.map_err(|error| match error {
-        EnrolmentError::System(error) => StartError::System(error),
-        EnrolmentError::WrongKey(_) => StartError::Config(format!("--join: {error} (this node reads them from {})", key.source)),
-        EnrolmentError::Refused(..) | EnrolmentError::Incompatible(..) => StartError::Config(format!("--join: {error}")),
-    })
-}
-
 /// Refuses a `--join` that cannot be used, unless the node has joined already. Warns if the node needs a new
 /// invitation, or if it has a root key although anybody can join its network.
 async fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let Some(credentials) = &identity.node_credentials else {
+        if !config.peers.is_empty() {
+            return Err(StartError::Config("--peers is for closed networks, and this node is open: use --bootstrap instead".into()));
+        }
         return config.join.clone().transpose().map(|_| ()).map_err(|error| StartError::Config(error.to_string()));
     };
     if !identity.is_admitted() {
         tracing::warn!(
-            "this node's key has changed, and the network does not recognise the new key: restart the node once with a new invitation (--join)"
+            "this node's key has changed, and the network does not recognise the new key: restart the node with the network secret or a new invitation (--join)"
+        );
+    }
+    if credentials.former.is_some() {
+        tracing::warn!(
+            "the old network secret still counts for known members; remove GOSSIP_CDN_OLD_SECRET when all nodes have the new one"
         );
     }
     let bootstraps = config.named_bootstraps().iter().filter(|_| config.key.is_some());
     let published = join_all(bootstraps.map(|address| public_invitation(address))).await;
-    if published.into_iter().flatten().flatten().any(|invitation| credentials.fit(&invitation)) {
+    if published.into_iter().flatten().flatten().any(|invitation| credentials.fit(&Enrolment::Invited(invitation))) {
         tracing::warn!(
             "a bootstrap node publishes an invitation to this network, so anybody can add a node and read all data despite the root key"
         );

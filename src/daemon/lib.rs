@@ -19,6 +19,7 @@ mod https;
 mod jobs;
 mod open_files;
 mod origins;
+mod peers;
 mod remote_tier;
 mod restore;
 mod router;
@@ -41,11 +42,12 @@ use gossip_cdn_cache::{Cache, Worker};
 use gossip_cdn_http as http;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::clock::{self, Clock};
-use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreError, node};
+use gossip_cdn_protocol::model::admission::{Credentials, NodeCredentials};
+use gossip_cdn_protocol::{NetworkId, Node, NodeId, PublicKey, StoreError, node};
 use gossip_cdn_runtime::driver::{self, Driver, Handle};
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
-use gossip_cdn_runtime::peers::{Peers, Transfers, own_key};
+use gossip_cdn_runtime::peers::{Greeter, Peers, Transfers, head, own_key};
 use gossip_cdn_runtime::relays::{Relay, keep_standbys};
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::endpoints::Ready;
@@ -59,7 +61,7 @@ use gossip_cdn_service::shutdown::Shutdown;
 use gossip_cdn_service::sites::Sites;
 use gossip_cdn_service::{Service, Settings};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Trimmer, Writer};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
 
@@ -68,8 +70,10 @@ pub use self::restore::{RestoreArgs, RestoreError, Restored, restore};
 use crate::acme::Certificates;
 use crate::address::{Advertised, Contacts};
 use crate::config::{LISTEN, NodeConfig};
+use crate::enrolment::SecondNetwork;
 use crate::https::Https;
 use crate::jobs::Jobs;
+use crate::peers::Seeds;
 use crate::restore::marker::Marker;
 
 /// How long the remaining requests may take after the server has stopped accepting connections.
@@ -154,6 +158,10 @@ pub struct RunningNode {
     arbiters: [Arbiter; 2],
     store: Store,
     writer: RunningWriter,
+    /// Its data folder.
+    dir: PathBuf,
+    /// The id of an older network with the same secret, once the node has met one.
+    older_network: watch::Sender<Option<NetworkId>>,
 }
 
 /// The store's writer on its thread.
@@ -236,29 +244,61 @@ impl RunningNode {
     }
 }
 
-/// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` when the node serves.
-pub async fn run_node(config: NodeConfig, announce: impl FnOnce(&RunningNode)) -> Result<(), RunError> {
+/// Tells the operator and systemd once that the node answers requests, which it may do before it has a network.
+#[derive(Default)]
+struct Announcer(Option<Box<dyn FnOnce(SocketAddr, NodeId)>>);
+
+impl Announcer {
+    fn announce(&mut self, address: SocketAddr, id: NodeId) {
+        let Some(announce) = self.0.take() else { return };
+        announce(address, id);
+        // `systemctl start` returns only now, so the next command finds the node. Without systemd, this does nothing.
+        #[cfg(target_os = "linux")]
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+            tracing::warn!(%error, "cannot tell systemd that the node has started");
+        }
+    }
+}
+
+/// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` with the node's address
+/// and id when it answers requests.
+pub async fn run_node(config: NodeConfig, announce: impl FnOnce(SocketAddr, NodeId) + 'static) -> Result<(), RunError> {
     let mut shutdown = std::pin::pin!(gossip_cdn_server::signals::shutdown().map_err(StartError::System)?);
+    let mut announcer = Announcer(Some(Box::new(announce)));
     // The start may wait for the network, so a signal can interrupt it.
     let mut node = tokio::select! {
-        node = start(config) => node?,
+        node = start_announcing(config.clone(), &mut announcer) => node?,
         () = &mut shutdown => return Ok(()),
     };
-    announce(&node);
-    // `systemctl start` returns only now, so the next command finds the node. Without systemd, this does nothing.
-    #[cfg(target_os = "linux")]
-    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "cannot tell systemd that the node has started");
-    }
-    let fault = tokio::select! {
-        () = &mut shutdown => None,
-        fault = node.failed() => Some(fault),
+    announcer.announce(node.address, node.id);
+    let mut older_network = node.older_network.subscribe();
+    let (fault, older) = tokio::select! {
+        () = &mut shutdown => (None, None),
+        fault = node.failed() => (Some(fault), None),
+        older = older_network.wait_for(Option::is_some) => (None, older.ok().and_then(|older| *older)),
     };
+    if let Some(older) = older {
+        return tokio::select! {
+            result = yield_to(older, node, &config) => Ok(result.map_err(StartError::System)?),
+            () = &mut shutdown => Ok(()),
+        };
+    }
     if fault.is_none() {
         node.prepare_to_stop().await;
     }
     node.stop().await;
     fault.map_or(Ok(()), |fault| Err(fault.into()))
+}
+
+/// Stops a node whose secret has an older network, and then refuses all requests at its address.
+async fn yield_to(older: NetworkId, node: RunningNode, config: &NodeConfig) -> std::io::Result<()> {
+    let (identity, address) = (node.store.identity(), node.address);
+    let Some(own) = identity.node_credentials.as_ref().map(|credentials| credentials.network) else { return Ok(()) };
+    let meeting = SecondNetwork { own, older };
+    let written = meeting.write(&node.dir);
+    node.stop().await;
+    written?;
+    match meeting.stand_still(config, &serve::listen(address)?, &identity).await? {}
 }
 
 /// Runs a bootstrap node until SIGINT or SIGTERM, or until its server fails. Calls `announce` when it serves.
@@ -275,6 +315,10 @@ pub async fn run_bootstrap(config: gossip_cdn_bootstrap::Config, announce: impl 
 
 /// Starts a node. It serves when this returns.
 pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
+    start_announcing(config, &mut Announcer::default()).await
+}
+
+async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Result<RunningNode, StartError> {
     let open_files = open_files::raise();
     let certificate = config.certificate.clone().map(|(chain, key)| Certificate::open(chain, key).map(Arc::new)).transpose();
     let certificate = certificate.map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
@@ -284,7 +328,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let redirector = redirector.map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")));
     let restored = Marker::at_start(&dir)?;
-    let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir)).await?;
+    let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir, announcer)).await?;
     let address = listener.local_addr()?;
     let credentials = store.identity().node_credentials;
     let mut settings = config.http_settings(&advertised, credentials.is_some(), admin_key(&dir, &store.identity()));
@@ -292,6 +336,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let health = Health::default();
     let writer = spawn_writer(move || writer.run(), health.vital())?;
     let id = store.identity().id;
+    let importing = store.clone();
+    spawn_blocking(move || importing.import_set_aside()).await.map_err(std::io::Error::other)?.map_err(StartError::Unreadable)?;
     let (handle, inbox) = driver::channel(store.clone());
     let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone(), handle.routes().clone());
     let arbiters = [Arbiter::new(), Arbiter::new()];
@@ -299,37 +345,76 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
     jobs.spawn("transfers", move || transfer_worker.run());
     let scrub = spawn_store_jobs(&jobs, &store, &config)?;
-    let core = node::Config {
-        bootstraps: config.bootstraps_in_use(credentials.is_some()).to_vec(),
-        cluster: config.cluster.clone(),
-        address: advertised.url.clone(),
-        heartbeats: lan.is_some(),
-        placement: config.placement.clone(),
-        // Only the node that has created a closed network has no entrances.
-        found: config.found
-            || config.join.is_none() && restored.as_ref().is_some_and(|marker| marker.founds)
-            || config.key.is_some() && credentials.is_some_and(|credentials| credentials.entrances.is_empty()),
-        standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
-        voters: config.voters,
-        votes: config.votes,
-        retention: Default::default(),
-        credentials: store.identity().credentials(),
-    };
+    let core = core_config(&config, &store.identity(), advertised.url.clone(), lan.is_some(), (&dir, restored.as_ref()));
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let (archived, folder, joined) = (store.clone(), dir.clone(), handle.joined());
     jobs.spawn("message-archive", move || archive::run(archived, folder, joined));
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
     settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &jobs)).unwrap_or_default();
+    settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
     let tasks = TaskTracker::new();
     let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
     let cache = origins::open(&config, &dir, &store).await?;
-    let stores = (&store, scrub, jobs.states.clone(), Arc::clone(&cache));
+    let older_network = watch::Sender::new(None);
+    spawn_seeds(&jobs, &config, &store, &handle, &older_network);
+    let stores = (&store, scrub, jobs.states.clone(), Arc::clone(&cache), older_network.clone());
     let (server, streams, service) = serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
     let shutdown = service().shutdown;
     spawn_service_jobs(&jobs, config, &service, &cache, renewed);
     tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
-    Ok(RunningNode { id, address, server, redirector, streams, shutdown, driver: handle, ended, tasks, arbiters, store, writer })
+    Ok(RunningNode {
+        id,
+        address,
+        server,
+        redirector,
+        streams,
+        shutdown,
+        driver: handle,
+        ended,
+        tasks,
+        arbiters,
+        store,
+        writer,
+        dir,
+        older_network,
+    })
+}
+
+/// The configuration of the core of a node that advertises `address`.
+fn core_config(
+    config: &NodeConfig,
+    identity: &Identity,
+    address: String,
+    heartbeats: bool,
+    (dir, restored): (&Path, Option<&Marker>),
+) -> node::Config {
+    let credentials = identity.node_credentials.as_ref();
+    let knows_of_others = config.join.is_some() || !config.peers.is_empty();
+    let is_alone = restored.is_some_and(|marker| marker.founds) || credentials.is_some_and(NodeCredentials::began_alone);
+    let name = config.is_name_given.then(|| config.name.clone());
+    node::Config {
+        bootstraps: config.bootstraps_in_use(credentials.is_some()).to_vec(),
+        cluster: config.cluster.clone(),
+        address,
+        heartbeats,
+        placement: config.placement.clone(),
+        found: config.found || is_alone && !knows_of_others,
+        standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
+        voters: config.voters,
+        votes: config.votes,
+        retention: Default::default(),
+        is_newcomer: enrolment::newcomer::is_marked(dir),
+        credentials: identity.clone().credentials().map(|credentials| Credentials { name, ..credentials }),
+    }
+}
+
+/// Starts the job that keeps the node in touch with the peers in its configuration, if it has any.
+fn spawn_seeds(jobs: &Jobs, config: &NodeConfig, store: &Store, driver: &Handle, older_network: &watch::Sender<Option<NetworkId>>) {
+    let Some(credentials) = store.identity().node_credentials.filter(|_| !config.peers.is_empty()) else { return };
+    let (network, key, head) = (credentials.network, own_key(store), head(store, &config.cluster));
+    let seeds = Seeds { peers: config.peers.clone(), network, driver: driver.clone(), older_network: older_network.clone() };
+    jobs.spawn("peers", move || seeds.run(Greeter::new(&key, head, network.key)));
 }
 
 /// Starts the background jobs that need only the store. Returns the handle of the scrub.
@@ -408,7 +493,12 @@ struct Sockets {
 }
 
 /// Opens the data folder and the network.
-async fn open(config: &NodeConfig, listener: TcpListener, dir: &Path) -> Result<((Store, Writer), Sockets), StartError> {
+async fn open(
+    config: &NodeConfig,
+    listener: TcpListener,
+    dir: &Path,
+    announcer: &mut Announcer,
+) -> Result<((Store, Writer), Sockets), StartError> {
     let network = async |listener, store: Option<&Store>| {
         let contacts = Contacts::of(config, store)?;
         let listener = contacts.listener(config, listener).await?;
@@ -418,12 +508,18 @@ async fn open(config: &NodeConfig, listener: TcpListener, dir: &Path) -> Result<
         Ok::<_, StartError>(Sockets { listener, advertised, lan })
     };
     // The network comes first, so that a failed start creates no folder. The addresses of a node that has a folder
-    // depend on the members in it.
-    if Store::is_new(dir) {
+    // depend on the members in it, and one with peers may have to answer them before their names resolve.
+    if Store::is_new(dir) && config.peers.is_empty() {
         let sockets = network(listener, None).await?;
-        return Ok((enrolment::open(config, dir).await?, sockets));
+        return Ok((enrolment::open(config, dir, &sockets.listener, announcer).await?, sockets));
     }
-    let opened = enrolment::open(config, dir).await?;
+    let listener = if config.peers.is_empty() { listener } else { Contacts::of(config, None)?.listener(config, listener).await? };
+    let opened = enrolment::open(config, dir, &listener, announcer).await?;
+    let identity = opened.0.identity();
+    if let Some(meeting) = SecondNetwork::read(dir, &identity)? {
+        announcer.announce(listener.local_addr()?, identity.id);
+        match meeting.stand_still(config, &listener, &identity).await? {}
+    }
     let sockets = network(listener, Some(&opened.0)).await?;
     Ok((opened, sockets))
 }
@@ -496,7 +592,9 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
         let identity = node::Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
         let (members, contacts) = (read.members()?, read.contacts()?);
         let seed = clock::entropy().map_err(|error| StoreError(error.to_string()))?;
-        let core = node::Config { credentials: read.identity().credentials(), ..core.clone() };
+        let name = core.credentials.as_ref().and_then(|credentials| credentials.name.clone());
+        let credentials = read.identity().credentials().map(|credentials| Credentials { name, ..credentials });
+        let core = node::Config { credentials, ..core.clone() };
         Node::new(core, identity, members, contacts, read.clone(), seed, clock.now())
     };
     let lan = lan.map(Lan::start).transpose().map_err(|error| StoreError(format!("cannot use the local network: {error}")))?;
@@ -508,7 +606,7 @@ fn serve(
     config: &NodeConfig,
     (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Arc<Certificates>>),
     settings: Settings,
-    (store, scrub, jobs, cache): (&Store, Scrub, JobStates, Arc<Cache>),
+    (store, scrub, jobs, cache, older_network): (&Store, Scrub, JobStates, Arc<Cache>, watch::Sender<Option<NetworkId>>),
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
@@ -528,7 +626,7 @@ fn serve(
         config.cluster.clone(),
         Arc::clone(&state.strangers),
         tasks,
-        config.password(),
+        older_network,
     ));
     let streams = state.streams.clone();
     let hosts = Hosts::new(own_names);

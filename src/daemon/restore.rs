@@ -203,13 +203,13 @@ fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
     let start = if identity.node_credentials.is_none() || identity.is_admitted() {
         "start the node on that folder, with its usual settings"
     } else {
-        "start the node on that folder. It has to be admitted again: pass --join with owner.key or a new invitation from `gossip-cdn \
-         invite`. A node that joins by URL with the root key needs only its usual settings"
+        "start the node on that folder. It has to be admitted again: give it the network secret, or pass --join with a new \
+         invitation from `gossip-cdn invite`"
     };
     let recover = "it serves clients once it has caught up with a majority of the voters. If half of them or more are lost, start all \
                    restored nodes, and then run `gossip-cdn data recover --yes` at one";
     let alone = "it was alone at its backup, so it will serve at once. If other nodes have joined since and still exist, start it with \
-                 --join instead, and with a recent owner.key or a member's URL. Otherwise it accepts keys that were revoked since, and \
-                 its writes replace theirs";
+                 --peers and their addresses. Otherwise it accepts keys that were revoked since, and \
+                 its writes replace theirs. With --peers it waits for a member; if all are lost, run `gossip-cdn data recover --yes`";
     Ok(if is_alone(store)? { vec![start, alone] } else { vec![start, recover] })
 }

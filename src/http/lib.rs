@@ -165,8 +165,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(invitations::invite);
     routes.add(invitations::expel);
     routes.add(invitations::expel_owner);
-    routes.add(invitations::back_up);
-    routes.add(invitations::confirm_backup);
+    routes.add(invitations::secret);
     routes.add(admin_key::locate);
     routes.add(access_keys::issue);
     routes.add(access_keys::list_access_keys);

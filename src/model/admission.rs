@@ -1,7 +1,7 @@
 //! Admission to a closed network: invitations, the certificate chain of a node, and expulsion.
 //!
 //! Every node belongs to an owner. The founder is the owner who created the network, and the owners whom the founder
-//! invites are guests. Each owner has a key, and the founder's key identifies the network. A chain of signatures leads
+//! invites are guests. Each owner has a key, and the founder's is the network's key. A chain of signatures leads
 //! from the network's key to every node. The part of the chain that certifies a guest's key is the guest's charter:
 //!
 //! ```text
@@ -20,22 +20,28 @@
 //! 4. An [`Expulsion`] overrides all claims about a node, older or newer. It also revokes the invitation with which the
 //!    node joined, so that a stolen machine cannot spend the invitation's remaining uses.
 //!
-//! Every signature covers a purpose string, the network's key, and the binary fields.
+//! 5. An owner's key is made from the [`NetworkSecret`] in the configuration of its nodes. A node that has it admits
+//!    itself. The founder can replace it: the network then keeps its id, and every node needs a new admission.
+//!
+//! Every signature covers a purpose string, the network's id, and the binary fields.
 
 mod credentials;
+pub mod founding;
 mod invitation;
 mod proof;
 mod seal;
+mod secret;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::credentials::{Credentials, Enrolment, NodeCredentials, OwnerKey};
+pub use self::credentials::{Configured, Credentials, Enrolment, NodeCredentials, OwnerKey};
 pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
-pub use self::proof::{Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
+pub use self::proof::{Alternate, Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
 pub use self::seal::Seal;
-use crate::ids::{NodeId, PublicKey};
+pub use self::secret::{NetworkSecret, SecretError};
+use crate::ids::{NetworkId, NodeId, PublicKey};
 use crate::member::Member;
 use crate::owner::{Guest, OwnerId};
 use crate::signing::{SecretKey, Signature};
@@ -45,6 +51,15 @@ use crate::time::WallTime;
 pub const MAX_NODES_OF_GUEST: usize = 256;
 const INVITED: &[u8] = b"gossip-cdn: this key invites to the network";
 const ACCEPTED: &[u8] = b"gossip-cdn: this key was invited to the network";
+
+/// A closed network, as its members know it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Network {
+    /// It never changes.
+    pub id: NetworkId,
+    /// The founder's present key.
+    pub key: PublicKey,
+}
 
 /// What an owner's key has signed of an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +92,11 @@ pub struct Admission {
     pub charter: Option<Charter>,
     /// The invitation with which it came.
     pub terms: Terms,
+    /// The fingerprint of the network's key at the start of the chain.
+    pub authority: u32,
+    /// How often the node had replaced its key when it was admitted. The keys before that may have been stolen.
+    #[serde(default)]
+    pub rotations: usize,
     accepted: Signature,
 }
 
@@ -84,7 +104,9 @@ pub struct Admission {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotAdmitted {
     /// It shows no admission, or one of another network.
-    #[error("this network is closed, and the node has no invitation to it: create one with `gossip-cdn invite`")]
+    #[error(
+        "this network is closed, and the node has neither its secret nor an invitation to it: see `gossip-cdn secret` and `gossip-cdn invite`"
+    )]
     Uninvited,
     /// It comes too late.
     #[error("the invitation has expired: create a new one with `gossip-cdn invite`")]
@@ -108,30 +130,30 @@ pub enum NotAdmitted {
 
 impl Terms {
     /// Signs an invitation: for a new owner if there is a `guest`, otherwise for nodes of the owner of `by`.
-    fn sign(by: &SecretKey, network: PublicKey, key: PublicKey, until: WallTime, uses: u32, guest: Option<&Guest>) -> Self {
+    fn sign(by: &SecretKey, network: Network, key: PublicKey, until: WallTime, uses: u32, guest: Option<&Guest>) -> Self {
         let unsigned = Self { key, until, uses, signature: Signature([0; 64]) };
         Self { signature: by.sign(&unsigned.said(network, guest)), ..unsigned }
     }
 
-    fn are_signed(&self, by: PublicKey, network: PublicKey, guest: Option<&Guest>) -> bool {
+    fn are_signed(&self, by: PublicKey, network: Network, guest: Option<&Guest>) -> bool {
         by.has_signed(&self.said(network, guest), self.signature)
     }
 
-    fn said(&self, network: PublicKey, guest: Option<&Guest>) -> Vec<u8> {
+    fn said(&self, network: Network, guest: Option<&Guest>) -> Vec<u8> {
         let guest = guest.map(invitation::guest_bytes).unwrap_or_default();
-        [INVITED, &network.0, &self.key.0, &self.until.0.to_be_bytes(), &self.uses.to_be_bytes(), &guest].concat()
+        [INVITED, network.id.0.as_bytes(), &self.key.0, &self.until.0.to_be_bytes(), &self.uses.to_be_bytes(), &guest].concat()
     }
 }
 
-/// What an invitation signs of the key that accepts it.
-fn accepted(network: PublicKey, key: PublicKey) -> Vec<u8> {
-    [ACCEPTED, &network.0, &key.0].concat()
+/// What an invitation signs of the keys that accept it: that of a guest, or all that a node has had.
+fn accepted(network: Network, keys: &[PublicKey]) -> Vec<u8> {
+    [ACCEPTED, network.id.0.as_bytes(), &Vec::from_iter(keys.iter().flat_map(|key| key.0))].concat()
 }
 
 /// The key of the owner with that charter; `None` if the charter is not of this network.
-fn owner_key(charter: Option<&Charter>, network: PublicKey) -> Option<PublicKey> {
-    let Some(Charter { guest, key, terms, accepted: signature }) = charter else { return Some(network) };
-    (terms.are_signed(network, network, Some(guest)) && terms.key.has_signed(&accepted(network, *key), *signature)).then_some(*key)
+fn owner_key(charter: Option<&Charter>, network: Network) -> Option<PublicKey> {
+    let Some(Charter { guest, key, terms, accepted: signature }) = charter else { return Some(network.key) };
+    (terms.are_signed(network.key, network, Some(guest)) && terms.key.has_signed(&accepted(network, &[*key]), *signature)).then_some(*key)
 }
 
 impl Admission {
@@ -140,10 +162,12 @@ impl Admission {
         self.charter.as_ref().map_or(OwnerId::FOUNDER, |charter| charter.guest.id)
     }
 
-    /// Whether it admits the node with that first key to that network.
-    pub fn admits(&self, network: PublicKey, node: PublicKey) -> bool {
-        owner_key(self.charter.as_ref(), network).is_some_and(|owner| self.terms.are_signed(owner, network, None))
-            && self.terms.key.has_signed(&accepted(network, node), self.accepted)
+    /// Whether it admits a node to that network. `keys` are all keys that the node has had, in their order.
+    pub fn admits(&self, network: Network, keys: impl Iterator<Item = PublicKey>) -> bool {
+        let keys = Vec::from_iter(keys);
+        self.authority == network.key.fingerprint()
+            && owner_key(self.charter.as_ref(), network).is_some_and(|owner| self.terms.are_signed(owner, network, None))
+            && keys.get(..=self.rotations).is_some_and(|keys| self.terms.key.has_signed(&accepted(network, keys), self.accepted))
     }
 
     /// Whether a newcomer may join now. `known` are the proofs of the members that have the same owner.

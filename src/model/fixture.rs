@@ -8,6 +8,9 @@ use crate::stamp::Stamp;
 use crate::time::WallTime;
 use crate::version::{Content, Payload, Version};
 
+/// The id of a closed network.
+pub const NETWORK: crate::ids::NetworkId = crate::ids::NetworkId(uuid::Uuid::from_u128(1));
+
 /// The id of node number `n`.
 pub fn node(n: u8) -> NodeId {
     NodeId::from_public_key(&[n; 32])

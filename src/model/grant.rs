@@ -51,6 +51,8 @@ pub struct IssuedKey {
     pub issuer: NodeId,
     /// How many nodes of the owner had been expelled when the key was issued. The next expulsion invalidates the key.
     pub expulsions: usize,
+    /// The fingerprint of the owner's key at that time. The key ends with the secret from which that was made.
+    pub owner_key: u32,
 }
 
 /// The secret of a key. `Debug` hides it.
@@ -68,7 +70,7 @@ pub enum Invalid {
     Expired(WallTime),
     /// It was revoked.
     Revoked,
-    /// A node that knew the secret, or that signed the link, was expelled.
+    /// A node that knew the secret, or that signed the link, was expelled; or the network secret was replaced.
     Exposed,
 }
 
@@ -134,7 +136,17 @@ mod tests {
     pub(super) fn key(id: u64, until: u64) -> IssuedKey {
         let (secret, scope) = (Secret::new("secret"), KeyScope::parse(["read,write"]).unwrap());
         let (id, issuer) = (KeyId(id), NodeId(Uuid::max()));
-        IssuedKey { id, secret, name: String::new(), scope, until: WallTime(until), bytes: Some(100), issuer, expulsions: 0 }
+        IssuedKey {
+            id,
+            secret,
+            name: String::new(),
+            scope,
+            until: WallTime(until),
+            bytes: Some(100),
+            issuer,
+            expulsions: 0,
+            owner_key: u32::MAX,
+        }
     }
 
     #[test]

@@ -92,6 +92,20 @@ macro_rules! text_serde {
     };
 }
 
+/// The id of a closed network: a UUID of version 7 with the date of its founding. So the id of an older network is
+/// smaller.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NetworkId(pub Uuid);
+
+impl NetworkId {
+    /// The id of a network that is founded at that time, in milliseconds since 1970.
+    pub fn new(millis: u64, random: [u8; 32]) -> Self {
+        let bytes: [u8; 10] = std::array::from_fn(|at| random[at]);
+        Self(uuid::Builder::from_unix_timestamp_millis(millis, &bytes).into_uuid())
+    }
+}
+
+guid!(NetworkId);
 guid!(NodeId);
 guid!(BlobId);
 
@@ -134,6 +148,14 @@ digest! {
 digest! {
     /// The Ed25519 public key of a node. The node id is made from it.
     PublicKey, "a public key of 64 lower-case hexadecimal digits"
+}
+
+impl PublicKey {
+    /// A short name that tells this key from the few others that a network has had. It proves nothing.
+    pub fn fingerprint(self) -> u32 {
+        let [a, b, c, d, ..] = self.0;
+        u32::from_be_bytes([a, b, c, d])
+    }
 }
 
 impl ContentHash {

@@ -21,7 +21,7 @@ use crate::layout::rendezvous::Candidate;
 use crate::text_serde;
 
 /// Longest name of a zone, in bytes.
-pub const MAX_ZONE: usize = 32;
+pub const MAX_ZONE: usize = 64;
 
 /// How many nodes keep each payload.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

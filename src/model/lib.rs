@@ -36,7 +36,7 @@ pub mod vector_clock;
 pub mod version;
 
 pub use error::StoreError;
-pub use ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
+pub use ids::{BlobId, ContentHash, NetworkId, NodeId, PublicKey, Sha256Digest};
 pub use member::{Member, MemberState, Reachability};
 pub use record::Record;
 pub use stamp::Stamp;

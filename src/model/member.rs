@@ -18,6 +18,8 @@ pub const UPGRADE_ADVICE: &str = "upgrade all nodes one release at a time: see \
 
 /// Longest address, in bytes.
 pub const MAX_ADDRESS: usize = 256;
+/// Longest name of a node, in bytes. Linux has the same limit for host names.
+pub const MAX_NAME: usize = 64;
 /// The most relays of one member.
 pub const MAX_RELAYS: usize = 2;
 
@@ -130,6 +132,9 @@ pub enum MemberError {
     /// There may be at most [`MAX_RELAYS`].
     #[error("a member has too many relays")]
     TooManyRelays,
+    /// See [`is_node_name`] and [`crate::owner::is_name`].
+    #[error("a member or its owner has an invalid name")]
+    InvalidName,
     /// An incarnation that no node can have reached.
     #[error("a member has an invalid incarnation number: {0}")]
     InvalidIncarnation(#[from] BeyondHorizon),
@@ -144,6 +149,11 @@ impl Member {
         horizon.counts([self.incarnation])?;
         if self.relays().len() > MAX_RELAYS {
             return Err(MemberError::TooManyRelays);
+        }
+        // No signature that this node checks covers the alternate admission, so its size needs a limit of its own.
+        let alternate_guest = self.proof.as_ref().and_then(|proof| proof.alternate.as_ref()?.admission.charter.as_ref());
+        if !self.name().is_none_or(is_node_name) || !alternate_guest.is_none_or(|charter| crate::owner::is_name(&charter.guest.name)) {
+            return Err(MemberError::InvalidName);
         }
         if is_base_url(&self.address) { Ok(()) } else { Err(MemberError::InvalidAddress) }
     }
@@ -184,6 +194,20 @@ impl Member {
     /// The members through which it can be called; none if it needs none, or the network is open.
     pub fn relays(&self) -> &[NodeId] {
         self.proof.as_ref().map_or(&[], |proof| &proof.relays)
+    }
+
+    /// The name that its operator has given it. Only the claims of a closed network have one.
+    pub fn name(&self) -> Option<&str> {
+        self.proof.as_ref()?.name.as_deref()
+    }
+
+    /// Whether it stands where that other member of its closed network stood: it has the same owner, and the same given
+    /// name or the same address. The address of a hidden member proves nothing, because it may be in another home. The
+    /// other's relays do not matter: a node that stops answering takes some just before its end.
+    pub fn has_place_of(&self, other: &Self) -> bool {
+        let has_address = self.address == other.address && self.relays().is_empty();
+        let has_name = self.name().is_some() && self.name() == other.name();
+        self.proof.is_some() && self.id != other.id && self.owner() == other.owner() && (has_address || has_name)
     }
 
     /// The charter of its owner, if that is a guest.
@@ -231,6 +255,11 @@ impl Member {
         let proof = self.proof.clone().map(|proof| Box::new(Proof { expulsion: Some(expulsion), ..*proof }));
         Self { state: MemberState::Forgotten, proof, ..self.clone() }
     }
+}
+
+/// Whether a text can be the name of a node: one word of ASCII letters, digits, `-`, `_` and `.`.
+pub fn is_node_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 /// Whether `address` is a base URL: a scheme, a host, perhaps a port, and nothing after it.

@@ -196,6 +196,14 @@ bugs! {
     RetentionWithoutTime = "retention-without-time",
     /// A node changes its relays without a new incarnation number.
     RelaysWithoutIncarnation = "relays-without-incarnation",
+    /// A network is founded although a listed peer has not answered.
+    FoundedWithoutAll = "founded-without-all",
+    /// A network is founded although the peers have not published the same plan.
+    FoundedWithoutAgreement = "founded-without-agreement",
+    /// A node starts before all its peers have stored the founding.
+    StartedBeforeStored = "started-before-stored",
+    /// A node that is not in its list of peers takes part in a founding.
+    FoundedUnlisted = "founded-unlisted",
     /// One zone may have half of the votes.
     HalfInOneZone = "half-in-one-zone",
     /// A cached response carries the number of the purges at the end of its fetch.

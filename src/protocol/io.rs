@@ -238,6 +238,9 @@ pub enum Command {
     Layout(LayoutChange),
     /// Contact the node at that address.
     Introduce(String),
+    /// Contact the member with this claim, which a listed peer has shown. Unlike an introduction, this vouches for
+    /// nothing.
+    Meet(Box<Member>),
     /// Issue, revoke or charge an access key.
     Ledger(LedgerChange),
     /// Add a message to the history.
@@ -337,7 +340,7 @@ pub enum Reply {
     Count(Option<CopyCounts>),
     /// To [`Command::Layout`]. The change is durable here.
     Layout(Result<(), LayoutError>),
-    /// To [`Command::Introduce`].
+    /// To [`Command::Introduce`] and [`Command::Meet`].
     Introduce(Result<Member, CallError>),
     /// To [`Command::Ledger`]. A new key or a revocation is durable on this node, and is being sent to the others.
     Ledger(Result<(), LedgerError>),

@@ -168,6 +168,8 @@ pub struct Membership {
     pub(crate) health: LocalHealth,
     /// Members that are about to be expelled: they have to give up their votes first.
     pub(crate) vacating: BTreeSet<NodeId>,
+    /// The former members that only a replaced network secret had admitted. They count as expelled.
+    disowned: BTreeSet<NodeId>,
     /// The zones that the members have named in their offers.
     pub(crate) zones: BTreeMap<NodeId, String>,
     /// The greatest incarnation asked to be persisted. It is greater than that of `me` only while the disk works on it.
@@ -196,6 +198,7 @@ impl Membership {
             next_all: now,
             health: LocalHealth::default(),
             vacating: BTreeSet::new(),
+            disowned: BTreeSet::new(),
             zones: BTreeMap::new(),
             refuted: me.incarnation,
             fingerprint: hash_of(&hasher, &me),
@@ -303,7 +306,7 @@ impl Membership {
         let state = if claim.state.is_live() { MemberState::Alive } else { claim.state };
         let claim = Member { state, ..claim };
         match self.peers.get(&claim.id) {
-            Some(peer) if !claim.overrides(&peer.member) => return None,
+            Some(peer) if !claim.overrides(&peer.member) && !self.readmits(&claim) => return None,
             Some(peer) if claim.address == peer.member.address => {}
             held => {
                 if held.is_none() && self.peers.len() >= MAX_MEMBERS {
@@ -337,6 +340,11 @@ impl Membership {
     /// Whether a member has answered at the address that is known of it.
     pub fn has_met(&self, id: NodeId) -> bool {
         self.peers.contains_key(&id) && self.acquaintance.has_met(id)
+    }
+
+    /// Whether a message of that member has come since this node's start.
+    pub fn has_heard(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.last_heard.is_some())
     }
 
     /// A member answered at its address. Returns the claim about it if that goes to the disk from now on.

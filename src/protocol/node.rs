@@ -26,6 +26,8 @@ mod placement;
 mod reachability;
 mod readiness;
 mod recovery;
+mod replacement;
+mod secret;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -34,7 +36,7 @@ mod trust;
 mod work;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -108,6 +110,8 @@ pub struct Config {
     pub votes: bool,
     /// How much of the log of ordered writes this node keeps.
     pub retention: Retention,
+    /// Whether this node has joined with an empty disk, and had not taken its place yet when it was stopped.
+    pub is_newcomer: bool,
     /// This node's place in a closed network; `None` in an open one.
     pub credentials: Option<Credentials>,
 }
@@ -126,6 +130,7 @@ impl Config {
             voters: crate::log::epoch::MAX_VOTERS,
             votes: true,
             retention: Retention::default(),
+            is_newcomer: false,
             credentials: None,
         }
     }
@@ -289,6 +294,8 @@ pub struct Node<S> {
     /// Members of another closed network that have called this node while it was the only node of its own.
     foreign_callers: Incidents<()>,
     readiness: readiness::Readiness,
+    /// `None` unless this is the first run of a node in a closed network.
+    replacement: Option<replacement::Replacement>,
     /// Clients no longer wait for other nodes.
     concluding: bool,
     leaving: bool,
@@ -321,6 +328,18 @@ impl<S: Store> Node<S> {
         // What the node knows from before it came into a closed network does not count there.
         let (own, mut members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == me.id);
         members.retain(|member| config.credentials.is_none() == member.proof.is_none());
+        let mut disowned = BTreeSet::from_iter(members.iter().map(|member| member.id));
+        if let Some(credentials) = &config.credentials {
+            members = members.into_iter().filter_map(|member| secret::still_admitted(&credentials.node, member)).collect();
+        }
+        for member in &members {
+            disowned.remove(&member.id);
+        }
+        let expects_members = !disowned.is_empty() || config.credentials.as_ref().is_some_and(|own| !own.node.began_alone());
+        let network = config.credentials.as_ref().map(|credentials| credentials.node.network);
+        let expelled =
+            own.iter().find_map(|own| own.expulsion().filter(|expulsion| network.is_some_and(|network| expulsion.holds(network, own))));
+        let is_new = (identity.incarnation == 1 || config.is_newcomer) && network.is_some();
         let relays = own.first().map_or(vec![], |own| own.relays().to_vec());
         let me = if let Some(credentials) = &config.credentials { credentials.sign_claim_with(me, relays) } else { me };
         Ok(Self {
@@ -346,7 +365,7 @@ impl<S: Store> Node<S> {
             callbacks: Callbacks::new(me.relays().to_vec(), now.instant),
             last_reachability: Reachability::Unknown,
             uncallable: Incidents::default(),
-            membership: Membership::new(me, members, hasher, now.instant),
+            membership: Membership::new(me, members, hasher, now.instant).disowning(disowned),
             contacts: Contacts::new(config.bootstraps, introduced, now.instant),
             uniqueness: Uniqueness::new(identity.incarnation),
             renounced: None,
@@ -367,14 +386,15 @@ impl<S: Store> Node<S> {
             ids: Sequence::default(),
             next_refill: now.instant,
             refill_after: None,
-            expelled: own.iter().find_map(Member::expulsion),
+            expelled,
             expelling: vec![],
             next_proof: now.instant,
             refused: None,
             refusals: Incidents::default(),
             incompatible: BTreeMap::new(),
             foreign_callers: Incidents::default(),
-            readiness: readiness::Readiness::default(),
+            readiness: readiness::Readiness::new(expects_members),
+            replacement: is_new.then(replacement::Replacement::default),
             concluding: false,
             leaving: false,
             stopped: None,
@@ -664,7 +684,7 @@ fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out:
         Command::Count(_) => Reply::Count(None),
         Command::Layout(_) => Reply::Layout(Err(LayoutError::Stopped)),
         Command::Ledger(_) => Reply::Ledger(Err(LedgerError::Store(error.clone()))),
-        Command::Introduce(_) => Reply::Introduce(Err(CallError::Refused(error.to_string()))),
+        Command::Introduce(_) | Command::Meet(_) => Reply::Introduce(Err(CallError::Refused(error.to_string()))),
         Command::Say(_) => Reply::Say(Err(if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) })),
         Command::AdoptLog(_) => Reply::AdoptLog(Err(if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) })),
         Command::Forget(_) | Command::Expel(..) => Reply::Forget(Err(ForgetError::Store(error.clone()))),

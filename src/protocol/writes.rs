@@ -133,7 +133,7 @@ impl<S: Store> Context<'_, S> {
 
     /// The writer of the versions that this node's log decides.
     fn log_writer_id(&self) -> Option<NodeId> {
-        Some(self.log.founding()?.writer_id(self.credentials.map(|credentials| credentials.node.network)))
+        Some(self.log.founding()?.writer_id(self.credentials.map(|credentials| credentials.node.network.id)))
     }
 
     /// How many voters are not known to be dead.

@@ -13,8 +13,8 @@
 //! 5. The daemon answers the calls in [`crate::owner_calls`], but only after [`PeerContext::admit`] has checked them.
 
 mod bodies;
-mod enrolment;
 mod errors;
+mod greeting;
 mod handshakes;
 
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version};
-use gossip_cdn_protocol::{BlobId, NodeId};
+use gossip_cdn_protocol::{BlobId, NetworkId, NodeId};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
@@ -47,12 +47,13 @@ use gossip_cdn_store::{PayloadReader, Store};
 use handshakes::Handshakes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout_at;
 
+pub use self::greeting::on_greeting_while_waiting;
 use crate::driver::Handle;
-use crate::enrolment::{BEGIN, PROVE, Password};
+use crate::greeting::ROUTE as GREETING;
 use crate::owner_calls::{OwnerCall, version_in};
 use crate::peers::{Pace, frame_head};
 
@@ -77,9 +78,8 @@ pub struct PeerContext {
     pub strangers: Arc<Strangers>,
     /// Runs transfers outside their connections.
     pub tasks: Tasks,
-    /// Derived from the root key, with which new nodes ask for an invitation.
-    password: Option<Password>,
-    attempts: enrolment::Attempts,
+    /// Takes the id of an older network with the same secret, when one of its nodes calls.
+    older_network: watch::Sender<Option<NetworkId>>,
     is_closed: bool,
     handshakes: Handshakes,
     bodies: Bodies,
@@ -99,11 +99,8 @@ impl PeerContext {
         let row = call.row();
         note(request, |details| details.kind = RequestKind { api: "peer", operation: row.operation });
         let refusal = || errors::other_owner(row.refusal);
-        if row.needs_closed_network && !self.is_closed {
-            return Err(refusal());
-        }
         let key = caller_of(request).ok_or_else(refusal)?;
-        let Ok(Some(caller)) = self.driver.own_caller(key).await else { return Err(refusal()) };
+        let Ok(Some(caller)) = self.driver.own_caller(key, row.is_secret).await else { return Err(refusal()) };
         identify(request, (Client::Node(key), None));
         let version =
             version_in(request.query_string()).ok_or_else(|| malformed(request.head(), self, &"the query has no protocol version"))?;
@@ -112,7 +109,14 @@ impl PeerContext {
     }
 
     /// Makes a context for the node of that store.
-    pub fn new(store: Store, driver: Handle, cluster: String, strangers: Arc<Strangers>, tasks: Tasks, password: Option<Password>) -> Self {
+    pub fn new(
+        store: Store,
+        driver: Handle,
+        cluster: String,
+        strangers: Arc<Strangers>,
+        tasks: Tasks,
+        older_network: watch::Sender<Option<NetworkId>>,
+    ) -> Self {
         let [sending, sending_to_guests] = [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
         let is_closed = store.identity().node_credentials.is_some();
         Self {
@@ -121,8 +125,7 @@ impl PeerContext {
             cluster,
             strangers,
             tasks,
-            password,
-            attempts: enrolment::Attempts::default(),
+            older_network,
             is_closed,
             handshakes: Handshakes::default(),
             bodies: Bodies::default(),
@@ -187,8 +190,7 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
     scope = scope.route("/payload", web::post().to(on_payload)).route("/payloads", web::post().to(on_payloads));
     scope = scope.route("/surviving", web::post().to(on_surviving)).route("/echo", web::post().to(on_echo));
-    scope = scope.route(&format!("/{BEGIN}"), web::post().to(enrolment::on_begin));
-    scope = scope.route(&format!("/{PROVE}"), web::post().to(enrolment::on_proof));
+    scope = scope.route(&format!("/{GREETING}"), web::post().to(greeting::on_greeting));
     for &kind in Kind::ALL {
         let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| async move {
             on_call(kind, &request, body, &context).await
@@ -205,7 +207,7 @@ pub fn routes() -> Vec<(String, Vec<Method>)> {
 
 /// The paths of the peer routes below `/gossip/`.
 pub fn route_names() -> impl Iterator<Item = &'static str> {
-    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", "echo", BEGIN, PROVE])
+    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", "echo", GREETING])
 }
 
 /// The node that sends a request.

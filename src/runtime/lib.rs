@@ -7,13 +7,13 @@
 //! | [`gossip`] | incoming calls from other nodes: the routes under `/gossip/` |
 //! | [`owner_calls`] | the table of the calls between the nodes of one owner: cache, purges, certificates |
 //! | [`relays`] | connections to nodes behind NAT, through other members |
-//! | [`enrolment`] | how a new node gets an invitation with the root key |
+//! | [`greeting`] | what a node asks the peers in its configuration: whether they have a network, and which |
 //!
 //! Control messages go through the core. Payload bytes go directly between the network and the store.
 
 pub mod driver;
-pub mod enrolment;
 pub mod gossip;
+pub mod greeting;
 pub mod owner_calls;
 pub mod peers;
 pub mod relays;

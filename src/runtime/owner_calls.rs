@@ -28,8 +28,9 @@ pub(crate) struct Row {
     path: &'static str,
     /// The label of its requests in the metrics.
     pub(crate) operation: &'static str,
-    /// Whether an open network refuses it. Any node can join such a network, and then has the same owner as all others.
-    pub(crate) needs_closed_network: bool,
+    /// Whether it carries secrets. An open network refuses it then, because any node can join there. So does a node
+    /// whose caller still has the old network secret.
+    pub(crate) is_secret: bool,
     /// The sentence for a caller that may not make it.
     pub(crate) refusal: &'static str,
 }
@@ -41,11 +42,9 @@ impl OwnerCall {
         const CACHES: &str = "Only the nodes of one owner share their HTTP caches.";
         const CERTIFICATES: &str = "Only the nodes of one owner in a closed network share certificates.";
         match self {
-            Self::Cache => Row { path: "/gossip/cache", operation: "cache", needs_closed_network: false, refusal: CACHES },
-            Self::Purges => Row { path: "/gossip/purges", operation: "cache", needs_closed_network: false, refusal: CACHES },
-            Self::Certificates => {
-                Row { path: "/gossip/certificates", operation: "certificates", needs_closed_network: true, refusal: CERTIFICATES }
-            }
+            Self::Cache => Row { path: "/gossip/cache", operation: "cache", is_secret: false, refusal: CACHES },
+            Self::Purges => Row { path: "/gossip/purges", operation: "cache", is_secret: false, refusal: CACHES },
+            Self::Certificates => Row { path: "/gossip/certificates", operation: "certificates", is_secret: true, refusal: CERTIFICATES },
         }
     }
 

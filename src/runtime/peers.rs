@@ -15,7 +15,7 @@
 
 mod clients;
 mod connector;
-mod enrolment;
+mod greeter;
 pub mod lan;
 mod remote_payload;
 mod remote_reader;
@@ -53,7 +53,7 @@ use tokio::time::{Instant, timeout_at};
 use self::clients::Clients;
 pub(crate) use self::connector::Dialer;
 use self::connector::{AnotherNode, url};
-pub use self::enrolment::{EnrolmentError, ask_for_invitation};
+pub use self::greeter::Greeter;
 pub use self::remote_payload::RemotePayload;
 pub use self::remote_reader::RemoteReader;
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};

@@ -23,6 +23,7 @@ pub mod plural;
 pub mod preconditions;
 pub mod range;
 pub mod readiness;
+pub mod secrets;
 pub mod site;
 pub mod size;
 pub mod status;

@@ -4,14 +4,6 @@ use gossip_cdn_model::{Member, MemberState};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Longest name of a node, in bytes. Linux has the same limit for host names.
-pub const MAX_NAME: usize = 64;
-
-/// Whether a text can be the name of a node: one word of ASCII letters, digits, `-`, `_` and `.`.
-pub fn is_node_name(name: &str) -> bool {
-    (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-}
-
 /// The membership list.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Members {
@@ -110,10 +102,21 @@ pub struct MemberResponse {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub overbooked: bool,
-    /// True if the member has its owner's key, and so can invite and expel nodes; otherwise absent.
+    /// True if the member has its owner's secret, and so can invite and expel nodes; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub has_owner_key: bool,
+    /// The name that the member was given with `--name`. Present only in a closed network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub given_name: Option<String>,
+    /// True if the member is forgotten, and another one has its address or its name; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub replaced: bool,
+    /// True if only the old network secret has admitted the member; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub outdated: bool,
     /// The member's state.
     pub state: MemberStatus,
     /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
@@ -168,9 +171,22 @@ pub struct InvitationResponse {
     pub until: String,
 }
 
-/// A backup of an owner's secret key.
+/// The settings that all nodes of an owner need.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct KeyBackup {
-    /// The backup. To restore the key, save it in a file and pass that to `--join`. It never expires, so keep it secret.
-    pub key: String,
+pub struct NetworkSettings {
+    /// The network secret. Whoever has it can add nodes, and so read all data.
+    pub secret: String,
+    /// The nodes that the others look for, each as `HOST:PORT`.
+    pub peers: Vec<String>,
+    /// The root key of this node, or null if it has none.
+    pub root_key: Option<RootKeyResponse>,
+}
+
+/// A root key.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct RootKeyResponse {
+    /// Its id.
+    pub id: String,
+    /// Its secret.
+    pub secret: String,
 }

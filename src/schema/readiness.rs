@@ -11,7 +11,13 @@ use utoipa::ToSchema;
 pub enum Unreadiness {
     /// It may lack writes, and is fetching them.
     CatchingUp,
-    /// No member has answered its invitation.
+    /// It replaces a member, and does not have its vote and its copies yet.
+    TakingOver,
+    /// It is empty or damaged, and waits for the peers in its configuration.
+    WaitingForPeers,
+    /// It has stopped, because its secret has an older network.
+    SecondNetwork,
+    /// No member has accepted it yet.
     NotAdmittedYet,
     /// Its network refuses it.
     Refused,
@@ -46,6 +52,9 @@ impl Unreadiness {
     pub fn code(self) -> &'static str {
         match self {
             Self::CatchingUp => "catching-up",
+            Self::TakingOver => "taking-over",
+            Self::WaitingForPeers => "waiting-for-peers",
+            Self::SecondNetwork => "second-network",
             Self::NotAdmittedYet => "not-admitted-yet",
             Self::Refused => "refused",
             Self::Unreachable => "unreachable",
@@ -87,6 +96,9 @@ mod tests {
         let state = |r#type: String| ReadinessProblem { r#type }.state();
         for known in [
             CatchingUp,
+            TakingOver,
+            WaitingForPeers,
+            SecondNetwork,
             NotAdmittedYet,
             Refused,
             Unreachable,

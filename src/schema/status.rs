@@ -134,10 +134,17 @@ pub struct Standing {
     /// The addresses of members of another closed network that have called in the last two minutes, while this node was
     /// alone in a network that it created. This node may have lost its data folder. The addresses are not verified.
     pub foreign_callers: Vec<String>,
-    /// The addresses of the members that this node's invitation named.
+    /// The addresses of the members through which this node has entered its network.
     pub entrances: Vec<String>,
-    /// When `gossip-cdn key backup` last exported the owner key from this node (RFC 3339), or null if it never has.
-    pub owner_key_exported: Option<String>,
+    /// The id of the closed network, or null in an open one.
+    pub network: Option<String>,
+    /// Whether the network secret is being replaced, and the old one still counts for known members.
+    pub has_old_secret: bool,
+    /// Whether the node is locked, and its settings would make it begin a network of its own if its data folder were
+    /// empty.
+    pub founds_if_empty: bool,
+    /// The folders in which the node has set a damaged database aside.
+    pub set_aside: Vec<String>,
 }
 
 /// Whether other members can connect to a node.

@@ -5,14 +5,14 @@
 //! | `status`, `snapshot` | the status document; the numbers behind the metrics and the console |
 //! | `map`, `changes` | the network map; the live changes |
 //! | `members` | listing, introducing, forgetting and draining members |
-//! | `invitations` | who belongs to a closed network: invitations, expulsions, the backup of the owner key |
-//! | `owner_key` | the checks that keep the owner key in the network |
+//! | `invitations` | who belongs to a closed network: invitations, expulsions |
+//! | `secret` | the settings that all nodes of an owner need |
 
 mod changes;
 mod invitations;
 mod map;
 mod members;
-mod owner_key;
+mod secret;
 mod snapshot;
 mod status;
 

@@ -7,7 +7,8 @@
 //! 2. An issued key has the rights in its scope. There are no per-user ACLs or explicit deny rules.
 //! 3. The root key has every right on data, buckets, sites and access keys.
 //! 4. Only the admin key changes which nodes hold the data, and gets the network secret or a backup. Applications and
-//!    all nodes know the other keys, so one stolen key could otherwise take over the network or remove a locked version.
+//!    all nodes know the other keys, so one stolen key could otherwise take over the network or remove a locked
+//!    version.
 //! 5. Anybody may read a public blob, and the objects under a public prefix of a bucket. Listing these objects is
 //!    allowed only if the bucket is also listable. A bucket policy can allow the same. An object's own ACL overrides
 //!    both, and earlier versions are never public.
@@ -67,7 +68,7 @@ pub enum Resource<'a> {
     Node,
     /// Which nodes hold the data and vote on it: invitations, introductions, removals, placement and recovery.
     Membership,
-    /// The owner key, which signs invitations and expulsions; also a backup, which may contain it.
+    /// The network secret, from which the owner's key is made; also a backup, which may contain it.
     OwnerKey,
     /// A blob or an object, by its GUID.
     Blob(BlobId),
@@ -84,6 +85,9 @@ pub enum Resource<'a> {
 impl Service {
     /// Checks that the principal has the right on the resource. Returns who else may see the response.
     pub fn authorize(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
+        if !matches!(principal, Principal::Admin | Principal::AdminSession) {
+            self.settings.unfilled.check()?;
+        }
         let exposure = self.decide(principal, right, resource)?;
         if !matches!(principal, Principal::Admin | Principal::AdminSession | Principal::Root | Principal::Everybody) {
             self.settings.unconfirmed.check()?;

@@ -107,10 +107,12 @@ pub enum Error {
     OtherOwner(&'static str),
     /// This node is replacing its key.
     KeyTaken,
-    /// No member of the network has answered this node's invitation yet.
+    /// No member of the network has admitted this node yet.
     NotAdmitted,
     /// This node was restored from a backup, and has not caught up with its network yet.
     Unconfirmed,
+    /// This node has joined with an empty disk, and has not copied the records of its network yet.
+    Unfilled,
     /// The network refuses this node.
     Refused,
     /// No member can call this node, so none could fetch what it is given.
@@ -248,9 +250,11 @@ impl Error {
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \
                  was written; try again.".into()),
             Self::NotAdmitted => (K::Unavailable(1), Unreadiness::NotAdmittedYet.code(), "No member of the network has admitted this node yet, so it accepts no writes. Check that \
-                 the node that made the invitation is running and reachable.".into()),
+                 its peers, or the node that made its invitation, are running and reachable.".into()),
             Self::Unreachable => (K::Unavailable(10), Unreadiness::Unreachable.code(), "No other node can connect to this one, so it accepts no writes: they could not be \
                  copied. Use another node, and run `gossip-cdn doctor` here.".into()),
+            Self::Unfilled => (K::Unavailable(1), Unreadiness::CatchingUp.code(), "This node is new, and has not copied the records of its network \
+                 yet; try again later, or use another node.".into()),
             Self::Unconfirmed => (K::Unavailable(1), Unreadiness::Restored.code(), "This node was restored from a backup, and has not caught up with a majority of \
                  the voting nodes yet. If this continues, run `gossip-cdn doctor` at this node.".into()),
             Self::Refused => (K::Unavailable(60), Unreadiness::Refused.code(), "The network refuses this node, so it accepts no writes, and its data may be outdated. Use \

@@ -41,6 +41,17 @@ impl Service {
         Ok(self.driver.trusts(key).await?.ok())
     }
 
+    /// Whether this node tells that member the secrets of its owner, and takes them from it.
+    pub async fn shares_secrets(&self, id: NodeId) -> Result<bool, Error> {
+        Ok(self.driver.look(move |node, _| node.membership().shares_secrets(id)).await?)
+    }
+
+    /// The fingerprint of the owner's key, and the number of expulsions under it. A secret that the owner's nodes share
+    /// is exposed when either changes.
+    pub async fn key_generation(&self) -> Result<(u32, usize), Error> {
+        Ok(self.driver.look(|node, _| (node.owner_fingerprint(), node.expulsions())).await?)
+    }
+
     /// The owner of that name. Fails with [`Error::UnknownPath`] if it has no node that is still a member.
     pub async fn owner_named(&self, name: String) -> Result<OwnerId, Error> {
         let found = self.driver.look(move |node, _| {

@@ -1,6 +1,7 @@
 //! Decides whether this node is fit to serve clients, from the state of its core, its disk and its links.
 
 mod links;
+mod newcomer;
 mod restored;
 
 use std::time::Duration;
@@ -13,6 +14,7 @@ use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_store::Store;
 
 pub(crate) use self::links::Links;
+pub use self::newcomer::Unfilled;
 pub use self::restored::{Unconfirmed, forget_predecessors};
 use crate::{Error, Service};
 
@@ -37,10 +39,13 @@ pub(crate) struct Signs {
     is_stalled: bool,
     has_wrong_clock: bool,
     is_unconfirmed: bool,
+    is_unfilled: bool,
     is_hanging: bool,
     is_full: bool,
     /// It gives no space, so it serves current data but accepts no uploads.
     is_draining: bool,
+    /// It serves current data, but its network could not yet lose another node.
+    is_taking_over: bool,
     lacks_records: bool,
     awaits_reconciliation: bool,
     /// It has yet to hear from the voters, or to join the history of the nodes that it expects to meet.
@@ -59,14 +64,16 @@ impl Service {
         let signs = self.signs().await?;
         let drained = "This node is drained, so it accepts no uploads. Run `gossip-cdn member drain --undo`, or remove \
                        --space 0 if it has that flag.";
-        Ok(signs.obstacle().or_else(|| signs.is_draining.then(|| (Unreadiness::Draining, drained.to_owned()))))
+        let taking_over = "This node replaces a member, and is taking over its vote and its copies.";
+        let passing = || signs.is_taking_over.then(|| (Unreadiness::TakingOver, taking_over.to_owned()));
+        Ok(signs.obstacle().or_else(passing).or_else(|| signs.is_draining.then(|| (Unreadiness::Draining, drained.to_owned()))))
     }
 
     /// Like [`Self::obstacle`], but fails if a node that is otherwise well reaches no majority of the voters.
     pub async fn obstacle_to_strong_buckets(&self, ready: &Ready) -> Result<Option<(Unreadiness, String)>, Error> {
         let obstacle = self.obstacle(ready).await?;
         // A drain is reported last, so that it tells `gossip-cdn data recover` that the node is otherwise well.
-        if matches!(obstacle, None | Some((Unreadiness::Draining, _))) {
+        if matches!(obstacle, None | Some((Unreadiness::Draining | Unreadiness::TakingOver, _))) {
             self.driver.barrier(Barrier::Quorum).await?;
         }
         Ok(obstacle)
@@ -83,10 +90,18 @@ impl Signs {
     async fn read(service: &Service, uptime: Duration) -> Result<Self, Error> {
         let signs = service.driver.look(move |node, now| Self::of(node, now, uptime)).await??;
         let is_unconfirmed = service.settings.unconfirmed.check().is_err();
+        let is_unfilled = service.settings.unfilled.check().is_err();
         let is_stalled = service.links.are_all_stalled();
         let has_wrong_clock =
             service.wrong_clock().is_some_and(|clock| Duration::from_millis(clock.0.abs_diff(service.now().0)) > MAX_CLOCK_ERROR);
-        Ok(Self { has_wrong_clock, is_unconfirmed, is_stalled, is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
+        Ok(Self {
+            has_wrong_clock,
+            is_unconfirmed,
+            is_unfilled,
+            is_stalled,
+            is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY,
+            ..signs
+        })
     }
 
     /// Why the records of a node that is past its start may be outdated; `None` if nothing suggests that.
@@ -116,6 +131,7 @@ impl Signs {
             is_unreachable: node.reachability() == Reachability::Unreachable,
             is_full: drops_records || log.founding().is_some() && log.is_full(),
             is_draining: node.is_draining(),
+            is_taking_over: node.is_taking_over(),
             lacks_records: log.lacks().is_some(),
             awaits_reconciliation: node.awaits_reconciliation(),
             ..Self::default()
@@ -125,6 +141,7 @@ impl Signs {
     /// Why the node cannot serve current data: the state and a sentence.
     fn obstacle(self) -> Option<(Unreadiness, String)> {
         let is_behind = self.awaits_reconciliation
+            || self.is_unfilled
             || self.is_starting && (self.awaits_news || self.lacks_records)
             || self.lacks_records && !self.is_alone;
         let (state, why) = if self.is_refused {
@@ -176,6 +193,7 @@ mod tests {
             (Signs { awaits_call: true, ..healthy }, false),
             (Signs { is_unreachable: true, ..healthy }, false),
             (Signs { is_unconfirmed: true, is_alone: true, ..healthy }, false),
+            (Signs { is_unfilled: true, is_alone: true, ..healthy }, false),
             (Signs { is_hanging: true, ..healthy }, false),
             (Signs { is_full: true, ..healthy }, false),
         ] {

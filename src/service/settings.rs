@@ -7,7 +7,7 @@ use gossip_cdn_server::timeout::ClientTimeout;
 
 use crate::auth::{LinkAliases, RootKey};
 use crate::blobs::Limits;
-use crate::readiness::Unconfirmed;
+use crate::readiness::{Unconfirmed, Unfilled};
 
 /// The operator's settings for the APIs.
 #[derive(Debug, Clone)]
@@ -32,6 +32,12 @@ pub struct Settings {
     pub failed_logins: u32,
     /// Whether clients need a key. A node is locked exactly when it belongs to a closed network.
     pub is_locked: bool,
+    /// The hosts and ports of the peers in the node's configuration.
+    pub peers: Vec<String>,
+    /// Whether the configuration has the network secret, so that it outlasts the node's disk.
+    pub has_configured_secret: bool,
+    /// Whether the node is locked, and would begin a network of its own if its data folder were empty.
+    pub founds_if_empty: bool,
     /// Whether the node is open and listens on another address than loopback.
     pub is_exposed: bool,
     /// The key in the data folder; `None` on an open node, or if the file could not be written.
@@ -42,6 +48,8 @@ pub struct Settings {
     pub link_aliases: LinkAliases,
     /// Whether the node was restored, and has yet to catch up.
     pub unconfirmed: Unconfirmed,
+    /// Whether the node has joined with an empty disk, and has yet to copy the records.
+    pub unfilled: Unfilled,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.

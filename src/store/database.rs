@@ -12,7 +12,7 @@
 pub(super) mod checked;
 pub(super) mod health;
 pub(super) mod overlay;
-mod triage;
+pub(super) mod triage;
 pub(super) mod trim;
 
 use std::fs::{File, OpenOptions};

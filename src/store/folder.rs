@@ -14,6 +14,9 @@
 //! DIR/cache/         the HTTP cache in front of origins, and its purges; not managed by the store
 //! DIR/messages-*     the messages of logs that the node has left; not managed by the store
 //! DIR/restored.json  present from a restore until the node has caught up; not managed by the store
+//! DIR/joining.json   the key of a node that waits for its peers; not managed by the store
+//! DIR/second-network.json  present if the node has met an older network with its secret; not managed by the store
+//! DIR/damaged-*/     a damaged database, and the payload files that were not needed again
 //! DIR/tmp/           uploads in progress; emptied at startup
 //! ```
 //!
@@ -25,6 +28,7 @@
 pub mod checked_json;
 mod direct;
 pub(super) mod faults;
+pub mod set_aside;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -42,7 +46,7 @@ use serde::{Deserialize, Serialize};
 use crate::database::checked::sums_path;
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 12;
+pub(super) const FORMAT: u32 = 13;
 
 /// Why a store does not open.
 #[derive(Debug, thiserror::Error)]
@@ -87,10 +91,10 @@ pub enum OpenError {
         /// The cluster asked for.
         wanted: String,
     },
-    /// It belongs to a node of another closed network or owner than the invitation.
+    /// It belongs to a node of another closed network or owner than the invitation or the secret.
     #[error(
-        "this data folder belongs to a different closed network or owner than the invitation does; use the folder's \
-         own invitation, or choose another folder with --data"
+        "this data folder belongs to a different closed network or owner than the invitation or the secret does; use \
+         those of its network, or choose another folder with --data"
     )]
     OtherNetwork,
     /// It belongs to an open network, and the options refuse such a folder.
@@ -118,8 +122,8 @@ pub enum OpenError {
     /// The database does not open.
     #[error(
         "cannot open the database in {}: {reason}; move the folder aside. Then run `gossip-cdn restore BACKUP --data DIR`, or start \
-         with an empty folder, and the node will fetch the data from the other nodes (in a closed network, add --join and a new \
-         invitation)",
+         with an empty folder, and the node will fetch the data from the other nodes (in a closed network, it needs \
+         the secret and --peers, or --join and a new invitation)",
         .dir.display()
     )]
     Database {
@@ -563,6 +567,10 @@ pub(super) struct TempFile {
 }
 
 impl TempFile {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Makes the file durable under that name in that folder.
     pub(super) fn keep(&self, dir: &Path, name: &str) -> io::Result<()> {
         self.file.sync_data()?;

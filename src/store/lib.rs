@@ -35,6 +35,7 @@
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
 //! | `bucket_usage` | the number of objects and bytes in each bucket |
 //! | `backup` | snapshots for backups, and the data folder of a restored node |
+//! | [`set_aside`] | moving a damaged database out of the way, and taking from it what is intact |
 
 mod backup;
 mod bucket_usage;
@@ -68,6 +69,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+pub use self::folder::set_aside;
 pub use backup::{Imported, Needed, Restoration, Snapshot};
 use bucket_usage::Unfinished;
 pub use bucket_usage::{BucketUsage, Destination, RECORD_OVERHEAD, record_cost, version_cost};
@@ -84,7 +86,7 @@ use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
-use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreError, WallTime};
+use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreError};
 use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
@@ -152,7 +154,7 @@ pub struct Options {
     pub fresh_key: [u8; 32],
     /// Whether the node replaces its key. The old key signs the new one, so it keeps its id in its closed network.
     pub new_key: bool,
-    /// How the node comes into a closed network, unless it belongs to one already.
+    /// How the node comes into a closed network, or which key of that network it trusts from now on.
     pub entry: Option<Enrolment>,
     /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the folder.
     pub refuses_open_folder: bool,
@@ -194,14 +196,14 @@ impl Identity {
     fn new(secret: [u8; 32], incarnation: u64, node_credentials: Option<&NodeCredentials>, entry: Option<&Enrolment>) -> Self {
         let key = SecretKey::from(secret);
         let node_credentials =
-            node_credentials.map(|node_credentials| node_credentials.renewed(&key, entry)).or_else(|| Some(entry?.node_credentials(&key)));
+            node_credentials.map(|node_credentials| node_credentials.renewed(&key, entry)).or_else(|| entry?.node_credentials(&key));
         let PublicKey(public) = node_credentials.as_ref().map_or(key.public(), |node_credentials| node_credentials.first);
         Self { secret, public, id: NodeId::from_public_key(&public), incarnation, node_credentials }
     }
 
     /// Whether the node belongs to a closed network, and its admission is for its present identity.
     pub fn is_admitted(&self) -> bool {
-        self.node_credentials.as_ref().is_some_and(|credentials| credentials.admission.admits(credentials.network, PublicKey(self.public)))
+        self.node_credentials.as_ref().is_some_and(NodeCredentials::is_admitted)
     }
 
     /// The owner of the node. All nodes of an open network belong to the founder.
@@ -211,7 +213,7 @@ impl Identity {
 
     /// What the core needs to sign; `None` in an open network.
     pub fn credentials(self) -> Option<Credentials> {
-        Some(Credentials { node: self.node_credentials?, key: self.secret.into() })
+        Some(Credentials { node: self.node_credentials?, key: self.secret.into(), name: None })
     }
 }
 
@@ -394,16 +396,6 @@ impl Store {
     /// returns.
     pub async fn take_key(&self, secret: [u8; 32]) -> Result<(), StoreError> {
         self.shared.queue.ask(|reply| Request::Key(secret, reply)).await
-    }
-
-    /// When the owner key was last exported from this node, or from the one whose backup it was restored from.
-    pub fn key_export(&self) -> Result<Option<WallTime>, StoreError> {
-        reading(|| self.shared.view()?.meta(tables::KEY_EXPORT))
-    }
-
-    /// Records an export of the owner key. It is durable when this returns.
-    pub async fn record_key_export(&self, time: WallTime) -> Result<(), StoreError> {
-        self.put_meta(tables::KEY_EXPORT, &time).await
     }
 
     async fn put_meta(&self, name: &'static str, value: &impl Serialize) -> Result<(), StoreError> {

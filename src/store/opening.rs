@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::{Enrolment, NodeCredentials};
+use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -88,7 +89,12 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
     let view = || recent.view(|| database.begin_read());
     let (identity, usage) = unless_damaged(|| Ok((identity(&view()?, &options)?, view()?.meta(tables::USAGE)?))).map_err(refused)?;
     unless_damaged(|| check_entry(&view()?, &identity, &options)).map_err(refused)??;
-    let identity = if options.new_key { rotated(identity, options.fresh_key)? } else { identity };
+    // A node that has found a new secret in its configuration has the fresh key already.
+    let identity = if options.new_key && (identity.secret != options.fresh_key || identity.incarnation == 1) {
+        rotated(identity, options.fresh_key)?
+    } else {
+        identity
+    };
     let invited = invited(&identity, options.entry.as_ref())?;
     let layout: Option<Layout> = unless_damaged(|| view()?.meta(tables::LAYOUT)).map_err(refused)?;
     let offered = layout.and_then(|layout| Some(layout.offers.get(&identity.id)?.space)).unwrap_or(0);
@@ -129,7 +135,8 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
     let begin = || {
         // The uploads of these payloads ended with the previous process.
         let unowned = unowned(&shared.view()?)?;
-        committer.begin_generation(identity, unowned.into_iter().collect(), invited)?;
+        let rows = rows_of_entry(&shared.view()?, &identity, invited)?;
+        committer.begin_generation(identity, unowned.into_iter().collect(), rows)?;
         sweep(&shared)?;
         give_up_gone_files(&shared, &mut committer)
     };
@@ -304,7 +311,7 @@ pub(super) fn change(
     Ok(transaction.commit()?)
 }
 
-fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
+pub(super) fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
     let row = db.begin_read()?.open_table(tables::META.definition)?.get(tables::JOURNAL_KEY)?.map(|row| row.value().try_into());
     row.transpose().map_err(|_| Error::Corrupted("the journal's checksum key is not 32 bytes long".to_owned()))
 }
@@ -312,11 +319,20 @@ fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
 /// The identity of this node in its next incarnation.
 fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
     let known = rows.get(tables::META, tables::SECRET)?.and_then(|row| <[u8; 32]>::try_from(row.value()).ok());
-    let (secret, incarnation) = match known {
+    let (mut secret, incarnation) = match known {
         Some(secret) => (secret, rows.meta::<u64>(tables::INCARNATION)?.unwrap_or_default()),
         None => (options.fresh_key, 0),
     };
-    let node_credentials = rows.meta::<NodeCredentials>(tables::CREDENTIALS)?;
+    let mut node_credentials = rows.meta::<NodeCredentials>(tables::CREDENTIALS)?;
+    if let Some(credentials) = &mut node_credentials
+        && options.entry.as_ref().is_some_and(|entry| credentials.are_exposed_by(entry))
+    {
+        // A node that can sign no further key becomes another node.
+        if let Some(rotated) = credentials.rotated(&secret.into(), SecretKey::from(options.fresh_key).public()) {
+            *credentials = rotated;
+        }
+        secret = options.fresh_key;
+    }
     Ok(Identity::new(secret, incarnation.saturating_add(1), node_credentials.as_ref(), options.entry.as_ref()))
 }
 
@@ -333,6 +349,9 @@ fn check_entry(rows: &View, identity: &Identity, options: &Options) -> Result<Re
     if options.refuses_open_folder && rows.has(tables::META, tables::SECRET)? && !rows.has(tables::META, tables::CREDENTIALS)? {
         return Ok(Err(OpenError::OpenNetwork));
     }
+    if matches!(options.entry, Some(Enrolment::Configured(_))) && identity.node_credentials.is_none() {
+        return Err(Error::Corrupted("the database file store.redb is missing or empty".to_owned()));
+    }
     let usage: Usage = rows.meta(tables::USAGE)?.unwrap_or_default();
     let brings_blobs = usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::CREDENTIALS)?;
     Ok(match &identity.node_credentials {
@@ -344,12 +363,30 @@ fn check_entry(rows: &View, identity: &Identity, options: &Options) -> Result<Re
 /// The addresses of members in an invitation that the node has taken; `None` without one.
 fn invited(identity: &Identity, entry: Option<&Enrolment>) -> Result<Option<Vec<String>>, OpenError> {
     match (&identity.node_credentials, entry) {
-        (Some(node_credentials), Some(Enrolment::Invited(invitation))) if node_credentials.fit(invitation) => {
+        (Some(node_credentials), Some(entry)) if !node_credentials.fit(entry) => Err(OpenError::OtherNetwork),
+        (Some(_), Some(Enrolment::Invited(invitation))) => {
             Ok(Some(invitation.entrances.iter().map(|entrance| entrance.address.clone()).collect()))
         }
-        (Some(_), Some(Enrolment::Invited(_))) => Err(OpenError::OtherNetwork),
         _ => Ok(None),
     }
+}
+
+/// The rows that change with a node's place in its network. `contacts` are addresses of nodes that it has to meet.
+fn rows_of_entry(rows: &View, identity: &Identity, contacts: Option<Vec<String>>) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
+    let mut changed = Vec::new();
+    if let Some(contacts) = contacts {
+        changed.push((tables::CONTACTS, tables::to_json(&[], &contacts)?));
+    }
+    let before = rows.meta::<NodeCredentials>(tables::CREDENTIALS)?.map(|credentials| credentials.owner_fingerprint());
+    if let Some(fingerprint) = identity.node_credentials.as_ref().map(NodeCredentials::owner_fingerprint)
+        && before != Some(fingerprint)
+        && let Some(mut ledger) = rows.meta::<Ledger>(tables::LEDGER)?
+    {
+        // No node with the new secret has given this one an access key yet, so a thief has planted any that claims it.
+        ledger.retain(|key| key.owner_key != fingerprint);
+        changed.push((tables::LEDGER, tables::to_json(&[], &ledger)?));
+    }
+    Ok(changed)
 }
 
 /// Payloads of uploads whose record never came, or has not come yet.

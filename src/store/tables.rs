@@ -214,8 +214,6 @@ pub(super) const JOURNALED: &str = "journaled";
 
 /// In [`META`]: the progress of the scrub, JSON.
 pub(super) const SCRUB: &str = "scrub";
-/// In [`META`]: when the owner key was last exported, JSON.
-pub(super) const KEY_EXPORT: &str = "key_export";
 
 /// The bytes of a record key.
 pub(super) fn key_bytes(key: RecordKey) -> KeyBytes {

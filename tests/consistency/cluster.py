@@ -76,6 +76,11 @@ class Member(harness.Node):
     def client(self, timeout=30):
         return Client(self.authority, timeout)
 
+    def command(self, *words, **variables):
+        """The command runs on another host, where it would not find the admin key by itself."""
+        admin = {"GOSSIP_CDN_KEY": ":".join(key)} if (key := self.admin_key()) else {}
+        return super().command(*words, **admin | variables)
+
     def placement(self):
         return self.ask("GET", "/-/placement")
 
@@ -88,8 +93,9 @@ class Member(harness.Node):
         members = self.ask("GET", "/members")["members"]
         return next((known["state"] for known in members if known["id"] == member), None)
 
-    def invite(self):
-        return self.ask("POST", f"/invitations?nodes=1000&seconds={30 * 86400}")["invitation"]
+    def has_network(self):
+        """Whether the node has found its network. Until then it answers nothing else."""
+        return self.request("GET", "/status", check=False).status == 200
 
     def has_repaired(self):
         metrics = self.request("GET", "/metrics").body.decode()
@@ -97,20 +103,21 @@ class Member(harness.Node):
 
 
 class Cluster:
-    """One node on each host. All of them vote, and the bucket exists. After a failure their folder is kept."""
+    """One equal node on each host. All of them vote, and the bucket exists. After a failure their folder is kept."""
 
     def __init__(self, hosts, binary, has_fake_clocks=False):
         self.folder = Path(tempfile.mkdtemp(prefix="consistency-", dir=os.environ.get("TMPDIR", os.environ["TARGET"])))
         self.nodes = [Member(number, host, binary, self.folder, has_fake_clocks) for number, host in enumerate(hosts)]
+        harness.make_equal(self.nodes)
 
     def __enter__(self):
+        return self.start()
+
+    def start(self):
         first, *others = self.nodes
-        first.start()
-        for node in others:
-            node.start("--join", f"http://{first.authority}")
+        for node in self.nodes:
+            node.start()
         wait_until("all nodes vote", self.is_whole)
-        # Only the first node can invite, and its disk may be destroyed.
-        self.invitation = first.invite()
         wait_until("the bucket is created", lambda: first.client().s3("PUT").status == 200)
         wait_until("all nodes know the bucket", lambda: all(node.client().s3("HEAD").status == 200 for node in others))
         return self
@@ -123,11 +130,18 @@ class Cluster:
         else:
             shutil.rmtree(self.folder)
 
+    def stop_self_repair(self):
+        """From its next start on, a node with a damaged database says so and exits, because it has no list of peers."""
+        for node in self.nodes:
+            node.environment["GOSSIP_CDN_PEERS"] = ""
+
     def running(self):
         return [node for node in self.nodes if node.process and not node.is_paused]
 
     def is_whole(self):
         """Whether all nodes see each other, and agree that they and no others are the voters."""
+        if not all(node.has_network() for node in self.nodes):
+            return False
         statuses = [node.status() for node in self.nodes]
         ids = {status["id"] for status in statuses}
         return all(
@@ -137,5 +151,5 @@ class Cluster:
 
     def coordinator(self):
         """A running node that considers itself the coordinator, or `None`."""
-        statuses = ((node, node.status()) for node in self.running())
+        statuses = ((node, node.status()) for node in self.running() if node.has_network())
         return next((node for node, status in statuses if (status["epoch"] or {}).get("coordinator") == status["id"]), None)

@@ -84,6 +84,11 @@ def stock(cluster, copies, count=20):
     return files
 
 
+def forget_settings(node):
+    """Takes the secret and the peers out of the configuration of a node, and returns them."""
+    return {name: node.environment.pop(name) for name in ("GOSSIP_CDN_SECRET", "GOSSIP_CDN_PEERS")}
+
+
 def lost_files(node):
     """The id of each key that `ls --lost` names."""
     return {row.split(f" {BUCKET}/")[1]: row.split()[0] for row in node.output("ls", "--lost").splitlines()}
@@ -254,43 +259,42 @@ def majority_destroyed(operator, survivor, *victims):
 
 @state(3)
 def disk_replaced_and_invitation_used_up(operator, founder, _, sick):
+    forget_settings(sick)
+
     def rejoin(invitation):
-        ids = destroy(sick)
+        sick.destroy()
         sick.start("--join", invitation, "--no-vote")
-        return ids
 
     invitation = founder.output("invite").split()[1]
-    ids = rejoin(invitation)
+    rejoin(invitation)
     wait_until("the node has joined", lambda: sick.client().send("GET", "/readyz").status == 200)
-    ids += rejoin(invitation)
+    rejoin(invitation)
     operator.hears(sick, "already been used", "--join and the new invitation")
     operator.hears(founder, sick.authority, "gossip-cdn member forget")
     sick.stop(signal.SIGTERM)
     sick.start("--join", founder.output("invite").split()[1])
-    operator.forgets(*ids)
 
 
 @state(3)
-def founder_lost_its_disk(operator, founder, healthy, _):
+def node_without_peers_lost_its_disk(operator, founder, healthy, _):
     stock(operator.cluster, copies=3)
-    backup = operator.cluster.folder / "owner.key"
-    backup.write_text(founder.output("key", "backup", GOSSIP_CDN_KEY=(founder.data / "admin-key").read_text().strip()))
-    ids = destroy(founder)
+    settings = forget_settings(founder)
+    founder.destroy()
     founder.start()
-    operator.hears(founder, "has created a new network", "--join owner.key")
+    operator.hears(founder, "has created a new network", "the network secret and --peers")
     operator.hears(healthy, "belongs to another network", "gossip-cdn doctor")
     founder.destroy()
-    founder.start("--join", backup)
-    operator.forgets(*ids)
+    founder.environment |= settings
+    founder.start()
 
 
 @state(4)
 def expelled_and_still_running(operator, founder, *others):
     sick = others[-1]
     founder.output("expel", sick.status()["id"], "--yes")
-    operator.hears(sick, "expelled", "move the folder aside")
+    operator.hears(sick, "was expelled", "move the folder aside")
     sick.destroy()
-    sick.start("--join", founder.output("invite").split()[1])
+    sick.start()
 
 
 @state(1)
@@ -340,16 +344,15 @@ def only_copies_rotten_in_a_drain(operator, healthy, sick):
 @state(3)
 def journal_truncated(operator, healthy, _, sick):
     stock(operator.cluster, copies=3)
-    gone = sick.status()["id"]
     sick.stop()
     subprocess.run(["truncate", "--size=4096", sick.data / "journal"], check=True)
     ended = subprocess.run(sick.host.command(sick.binary, "node", "--data", sick.data), capture_output=True, text=True)
-    expect("journal is truncated" in ended.stderr and "--join" in ended.stderr, f"the node says: {ended.stderr}")
+    expect("journal is truncated" in ended.stderr and "--peers" in ended.stderr, f"the node says: {ended.stderr}")
     operator.hears(sick, sick.authority, "its log")
     operator.hears(healthy, sick.authority, "gossip-cdn member forget")
-    shutil.rmtree(sick.data)
-    sick.start("--join", healthy.output("invite").split()[1])
-    operator.forgets(gone)
+    sick.start()
+    operator.hears(sick, "has repaired itself", "remove that folder", code=0)
+    shutil.rmtree(next(sick.data.glob("damaged-*")))
 
 
 def run(name, network, binary):

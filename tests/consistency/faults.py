@@ -76,20 +76,14 @@ class Faults:
 
     @contextmanager
     def disk(self):
-        """Destroys a node with its disk. An operator then replaces it with an empty one, and waits for the repair."""
+        """Destroys a node with its disk. It is started again with an empty one, and repairs itself."""
         [victim] = self._pick(1)
         others, old_id = [node for node in self.cluster.nodes if node is not victim], victim.status()["id"]
         victim.destroy()
         yield [victim]
         operator = self.chance.choice(others)
-
-        def state():
-            members = operator.ask("GET", "/members")["members"]
-            return next(member["state"] for member in members if member["id"] == old_id)
-
-        wait_until("the destroyed node counts as dead", lambda: state() == "dead")
-        operator.ask("DELETE", f"/members/{old_id}?without_owner_key=true")
-        victim.start("--join", self.cluster.invitation)
+        victim.start()
+        wait_until("the emptied node has found the network", victim.has_network)
         new_id = victim.status()["id"]
         wait_until("the new node votes", lambda: new_id in operator.status()["epoch"]["voters"])
         # Every upload passes through the repair queues, so they are never empty while clients write.

@@ -78,10 +78,13 @@ def form_network(filled, nodes):
     first, *others = nodes
     for node in nodes:
         shutil.copytree(filled.data, node.data)
+    # The copies have the secret that the filled node has generated.
+    first.environment |= {"GOSSIP_CDN_SECRET": "", "GOSSIP_CDN_PEERS": ""}
     first.start()
     for node in others:
         subprocess.run([node.binary, "restore", "--in-place", "--data", node.data], check=True, capture_output=True)
-        node.start("--join", f"http://{first.authority}")
+        node.environment |= first.settings_for(*others)
+        node.start()
     wait_until("all nodes vote", lambda: all(len((node.status()["epoch"] or {}).get("voters", [])) == 3 for node in nodes))
     for key, content in DOOMED.items():
         expect(first.client().s3("PUT", key, content).status == 200, f"the upload of {key} failed")

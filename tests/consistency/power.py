@@ -106,6 +106,7 @@ def main():
     for node, disk in disks.items():
         node.data = disk.folder / "data"
     with cluster, contextlib.ExitStack() as cleanup:
+        cluster.stop_self_repair()
         for node, disk in disks.items():
             cleanup.callback(disk.remove)
             cleanup.callback(node.kill)

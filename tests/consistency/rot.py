@@ -236,6 +236,7 @@ def main():
     for node in cluster.nodes:
         node.flags += ["--origin", f"{SITE}=http://10.0.0.1:{origin.server_port}"]
     with cluster:
+        cluster.stop_self_repair()
         run = Run(cluster)
         for size in SIZES * 2:
             run.write(size)

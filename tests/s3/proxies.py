@@ -96,7 +96,7 @@ class Proxies(unittest.TestCase):
             url = f"{self.url}/{path}"
             self.assertEqual(curl(url, "-u", ROOT)[0], 200, url)
             self.assertEqual([send(method, url).status for method in ["GET", "HEAD"]], [401, 401], url)
-        for method, url in [("PUT", f"{bucket}/new"), ("DELETE", f"{bucket}/key"), ("POST", f"{self.url}/key/backup")]:
+        for method, url in [("PUT", f"{bucket}/new"), ("DELETE", f"{bucket}/key"), ("POST", f"{self.url}/-/secret")]:
             self.assertEqual(send(method, url).status, 401, url)
         for method, path in [("GET", "key"), ("GET", ""), ("PUT", "key"), ("DELETE", "key")]:
             self.assertEqual(send(method, f"{bucket}/{path}?x-id=Any").status, 403, (method, path))

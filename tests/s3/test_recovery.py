@@ -33,7 +33,7 @@ def set_versioning(node, status):
 class Recovery(unittest.TestCase):
     def setUp(self):
         # The flag makes this a network of its own.
-        self.a, self.b, self.c = self.nodes = network("--name", self._testMethodName[:30])
+        self.a, self.b, self.c = self.nodes = network("--host", self._testMethodName[:30].replace("_", "") + ".test")
         for node in self.nodes:
             self.addCleanup(node.kill)
         wait_until("all nodes vote", lambda: all(len(node.status()["epoch"]["voters"]) == 3 and is_ready(node) for node in self.nodes))

@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 
 use gossip_cdn_model::admission::NotAdmitted;
 use gossip_cdn_model::member::UPGRADE_ADVICE;
-use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Left, Suspect};
+use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Expelled, Left, Suspect};
 use gossip_cdn_schema::members::{MemberResponse, Members};
 use gossip_cdn_schema::status::Standing;
 
 use super::Finding;
-use crate::owners::BACK_UP;
 use crate::screen::printable;
 
 const CHECK: &str = "members";
@@ -18,7 +17,10 @@ const CHECK: &str = "members";
 const MAX_NAMED: usize = 5;
 const ABSENT: &str = "run `gossip-cdn doctor` on these machines; check that the nodes are running and reachable at the addresses they \
                       advertise (--advertise); use `gossip-cdn member forget ID` for nodes that are permanently gone";
-const REINVITE: &str = "run `gossip-cdn invite` on a node with the owner key, and restart this node with --join and the new invitation";
+const REINVITE: &str =
+    "run `gossip-cdn invite` on a node with the network secret, and restart this node with --join and the new invitation";
+const EQUAL: &str = "run `gossip-cdn secret` on the machine of a node that has the network secret, and restart all your nodes with \
+                     the settings that it prints";
 
 /// Why the node is outside the network that it should be in, if it is.
 pub(super) fn exclusion(standing: &Standing, known: &Members, has_files: bool) -> Option<Finding> {
@@ -27,7 +29,8 @@ pub(super) fn exclusion(standing: &Standing, known: &Members, has_files: bool) -
 
 /// The findings about the other members, for a node that is inside its network.
 pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
-    let others = refusing_addresses(standing, known).chain(foreign_callers(standing, known)).chain(owner_key(standing, known));
+    let others = refusing_addresses(standing, known).chain(foreign_callers(standing, known)).chain(secret(standing, known));
+    let others = others.chain(exposed_secret(known)).chain(old_secret(standing, known)).chain(set_aside(standing));
     [states(standing, known)].into_iter().chain(silent(known)).chain(shared_machine(known)).chain(others).collect()
 }
 
@@ -45,8 +48,8 @@ fn second_network(standing: &Standing, known: &Members) -> Option<Finding> {
     let callers = list(&standing.foreign_callers).filter(|_| is_alone(known))?;
     let detail = format!("this node has created a new network, but members of another network expect one of theirs here: {callers}");
     let remedy = "if they are yours, this node has lost its data folder. If its disk is only unmounted, mount it and restart the node. \
-                  Otherwise stop the node, move the new data folder aside, and start it with `--join owner.key` (your key backup) \
-                  and without --closed. Without a backup, see \"If the first node loses its disk\" in docs/running.md";
+                  Otherwise stop the node, move the new data folder aside, and start it with the network secret and --peers: \
+                  see \"If a node without peers loses its disk\" in docs/running.md";
     Some(Finding::fault(CHECK, detail, remedy))
 }
 
@@ -54,8 +57,8 @@ fn second_network(standing: &Standing, known: &Members) -> Option<Finding> {
 fn foreign_callers(standing: &Standing, known: &Members) -> Option<Finding> {
     let callers = list(&standing.foreign_callers).filter(|_| is_alone(known))?;
     let detail = format!("nodes that claim to belong to another network have called this one: {callers}");
-    let remedy = "nothing needs to be done if this node has all its files. If older files are missing, see \"If the first node loses \
-                  its disk\" in docs/running.md";
+    let remedy = "nothing needs to be done if this node has all its files. If older files are missing, see \"If a node without peers \
+                  loses its disk\" in docs/running.md";
     Some(Finding::warning(CHECK, detail, remedy))
 }
 
@@ -73,13 +76,13 @@ fn rejected(standing: &Standing, known: &Members) -> Option<Finding> {
         return None;
     }
     let remedy = if is_expelled {
-        format!("this node cannot rejoin with its data folder: move the folder aside, {REINVITE}")
+        format!("this node cannot rejoin with its data folder: move the folder aside. Unless the node has the network secret, {REINVITE}")
     } else if is_incompatible {
         "start this node with the release that `gossip-cdn member ls` shows at the other nodes".to_owned()
     } else if is(NotAdmitted::OldKey) {
         format!("this data folder is an old copy: stop this node, run `gossip-cdn restore --in-place --data DIR`, then {REINVITE}")
     } else if standing.closed {
-        format!("{REINVITE}; it keeps its data. A node that joins by URL with the root key only needs a restart")
+        format!("{REINVITE}; it keeps its data. A node with the network secret needs the present one instead")
     } else {
         "give all nodes the same --cluster; to enter a closed network, start this node with --join".to_owned()
     };
@@ -93,8 +96,7 @@ fn has_owner_key(known: &Members) -> bool {
 /// The node was invited, but has never met a member.
 fn not_joined(standing: &Standing, known: &Members) -> Option<Finding> {
     let entrances = list(&standing.entrances).filter(|_| is_alone(known))?;
-    let otherwise =
-        if has_owner_key(known) { "run `gossip-cdn member introduce URL` here, with the URL of a running member" } else { REINVITE };
+    let otherwise = if has_owner_key(known) { "check --peers and the network secret" } else { REINVITE };
     let remedy = format!(
         "check that a member runs there. If it is behind NAT, run `gossip-cdn member introduce {}` on its machine; otherwise {otherwise}",
         printable(&standing.address)
@@ -113,8 +115,14 @@ fn refusing_addresses<'a>(standing: &'a Standing, known: &'a Members) -> impl It
         Some(if why.is(NotAdmitted::Uninvited) {
             Finding::fault(
                 CHECK,
-                format!("the node at {address} belongs to another network; the member {id} that was there may have lost its data folder"),
-                format!("run `gossip-cdn doctor` on that machine; if its data is gone for good, run `gossip-cdn member forget {id}` here"),
+                format!(
+                    "the node at {address} belongs to another network; the member {id} that was there may have lost its data folder, \
+                         or has a newer network secret than this node"
+                ),
+                format!(
+                    "run `gossip-cdn doctor` on that machine. If the secret was replaced, give this node the new one; if that member's \
+                         data is gone for good, run `gossip-cdn member forget {id}` here"
+                ),
             )
         } else {
             Finding::fault(
@@ -127,22 +135,39 @@ fn refusing_addresses<'a>(standing: &'a Standing, known: &'a Members) -> impl It
     })
 }
 
-/// Whether the network could still get new nodes after the loss of this one.
-fn owner_key(standing: &Standing, known: &Members) -> Option<Finding> {
+/// Whether this node would come back after the loss of its disk, and whether any node could join.
+fn secret(standing: &Standing, known: &Members) -> Option<Finding> {
     // An open network has no owners, and a single node has nothing to rejoin.
     known.own_entry().filter(|own| own.owner.is_some() && !is_alone(known))?;
-    match known.key_holders() {
-        0 => Some(Finding::warning(
-            "owner key",
-            "no member has the owner key, so nobody can invite or expel nodes",
-            "restart one of your nodes with `--join owner.key` (the file from `gossip-cdn key backup`)",
-        )),
-        1 if has_owner_key(known) => Some(match &standing.owner_key_exported {
-            Some(time) => Finding::fine("owner key", format!("only this node has it; keep the file that you exported at {time}")),
-            None => Finding::warning("owner key", "only this node has it, and without it no node can ever join again", BACK_UP),
-        }),
-        _ => None,
+    if standing.founds_if_empty && known.current().any(|member| !member.is_self && known.is_own(member)) {
+        return Some(Finding::fault("peers", "if this node lost its disk, it would start a second, empty network", EQUAL));
     }
+    let remedy = "start a node with GOSSIP_CDN_SECRET and --peers, or restore a backup of a node that had the secret";
+    (known.key_holders() == 0)
+        .then(|| Finding::warning("secret", "no member has the network secret, so nobody can add or expel nodes", remedy))
+}
+
+/// An expulsion does not take the secret from the machine.
+fn exposed_secret(known: &Members) -> Option<Finding> {
+    let knows_it = |member: &&MemberResponse| member.state == Expelled && member.has_owner_key && !member.outdated && known.is_own(member);
+    let nodes = list(&Vec::from_iter(known.members.iter().filter(knows_it).map(|member| member.id.clone())))?;
+    let detail = format!("the machines of these expelled nodes have the network secret, and can add nodes: {nodes}");
+    Some(Finding::warning("secret", detail, "replace the secret: see \"If a machine is stolen\" in docs/running.md"))
+}
+
+/// A change of the secret protects nothing until the old one is removed.
+fn old_secret(standing: &Standing, known: &Members) -> Option<Finding> {
+    let outdated = Vec::from_iter(known.current().filter(|member| member.outdated).map(|member| member.address.clone()));
+    let (waiting, remedy) = match list(&outdated) {
+        Some(nodes) => (format!("these lack the new one: {nodes}"), "restart these nodes with the new secret, or with a new invitation"),
+        None => ("all members have the new one".to_owned(), "restart your nodes one at a time without GOSSIP_CDN_OLD_SECRET"),
+    };
+    standing.has_old_secret.then(|| Finding::warning("secret", format!("the old network secret still counts; {waiting}"), remedy))
+}
+
+fn set_aside(standing: &Standing) -> Option<Finding> {
+    let detail = format!("this node has repaired itself, and has set its damaged database aside in {}", list(&standing.set_aside)?);
+    Some(Finding::warning("repair", detail, "check the disk, and remove that folder when no file is lost or at risk"))
 }
 
 fn states(standing: &Standing, known: &Members) -> Finding {
@@ -158,7 +183,7 @@ fn states(standing: &Standing, known: &Members) -> Finding {
         Finding::warning(CHECK, format!("{detail}: several nodes advertise {address}"), remedy)
     } else if [Alive, Suspect, Dead, Left].map(count).iter().sum::<usize>() < 2 {
         let remedy = if standing.closed {
-            "data is not replicated: to add a node, run `gossip-cdn invite` on the node that created the network"
+            "data is not replicated: to add nodes, run `gossip-cdn secret` with the names of their machines"
         } else {
             "data is not replicated: start a second node with the same --bootstrap and --cluster"
         };

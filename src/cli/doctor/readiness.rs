@@ -28,7 +28,9 @@ pub(super) async fn check(client: &Client) -> Finding {
         Err(error) => (U::Other, error.to_string()),
     };
     match state {
-        U::CatchingUp => Finding::warning(CHECK, detail, "wait: the node becomes ready by itself"),
+        U::WaitingForPeers => Finding::fault(CHECK, detail, "start the other nodes, and give all the same secret and the same --peers"),
+        U::SecondNetwork => Finding::fault(CHECK, detail, "see \"If a node without peers loses its disk\" in docs/running.md"),
+        U::CatchingUp | U::TakingOver => Finding::warning(CHECK, detail, "wait: the node becomes ready by itself"),
         U::Draining => Finding::warning(CHECK, detail, "stop the node when `gossip-cdn member drain` says that it can be shut down"),
         U::Stopping => Finding::fault(CHECK, detail, "wait until the node has stopped, and start it again"),
         U::Restored => {
@@ -50,6 +52,11 @@ pub(super) async fn check(client: &Client) -> Finding {
     }
 }
 
+/// Whether the node serves no network at all, so that it cannot answer the other checks.
+pub(super) async fn has_no_network(client: &Client) -> bool {
+    matches!(ask(client, "/readyz").await, Ok(Some((Unreadiness::WaitingForPeers | Unreadiness::SecondNetwork, _))))
+}
+
 /// Whether the node calls a majority of the voters in vain. It is asked only if it suspects a member.
 pub(super) async fn misses_majority(client: &Client, known: &Members) -> bool {
     known.members.iter().any(|member| member.state == MemberStatus::Suspect)
@@ -68,6 +75,7 @@ pub(super) fn of_members<'a>(known: &'a Members, map: &'a Map) -> impl Iterator<
             U::LinksStalled => "its links drop large packets",
             U::WrongClock => "its clock is wrong",
             U::Refused => "other members refuse it",
+            U::TakingOver | U::WaitingForPeers | U::SecondNetwork => return None,
             U::CatchingUp | U::NotAdmittedYet | U::Unreachable | U::Restored | U::Draining | U::Stopping | U::NoMajority | U::Other => {
                 return None;
             }

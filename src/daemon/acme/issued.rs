@@ -23,6 +23,33 @@ pub(super) struct Issued {
     pub(super) due: WallTime,
     /// When it ends.
     pub(super) until: WallTime,
+    /// When its key was made.
+    pub(super) generation: Generation,
+}
+
+/// Changes whenever a node that knew the keys of the certificates has lost the owner's trust.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Generation {
+    /// The fingerprint of the owner's key.
+    pub(super) owner_key: u32,
+    pub(super) expulsions: usize,
+}
+
+impl Generation {
+    /// The line that records it before the PEM blocks, where other programs ignore it (RFC 7468 section 2).
+    pub(super) fn label(self) -> String {
+        format!("Generation: {} {}\n", self.owner_key, self.expulsions)
+    }
+
+    fn of(pem: &str) -> Option<Self> {
+        let (owner_key, expulsions) = pem.lines().next()?.strip_prefix("Generation: ")?.split_once(' ')?;
+        Some(Self { owner_key: owner_key.parse().ok()?, expulsions: expulsions.parse().ok()? })
+    }
+
+    /// Whether a key of this generation must be replaced in the `present` one.
+    pub(super) fn is_exposed_in(self, present: Self) -> bool {
+        self.owner_key != present.owner_key || self.expulsions < present.expulsions
+    }
 }
 
 impl Issued {
@@ -32,7 +59,13 @@ impl Issued {
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(io::Error::other)?;
         let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(io::Error::other)?;
         let (from, until) = validity(&certified)?;
-        Ok(Self { pem, config: showing(certified, HTTP), due: WallTime(until.0 - until.0.saturating_sub(from.0) / 3), until })
+        Ok(Self {
+            generation: Generation::of(&pem).unwrap_or_default(),
+            pem,
+            config: showing(certified, HTTP),
+            due: WallTime(until.0 - until.0.saturating_sub(from.0) / 3),
+            until,
+        })
     }
 }
 

@@ -30,6 +30,8 @@ pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answ
     let me = service.id();
     let ask = async |target: Target| {
         let mut response = service.peers.request(Method::POST, me, &target, OwnerCall::Certificates).send_json(question).await.ok()?;
+        // A node that still has the old network secret answers the authority's check, but is not believed.
+        service.shares_secrets(target.id?).await.ok()?.then_some(())?;
         Some((response.json::<Answer>().limit(MAX_MESSAGE).await.ok()?, rank(&question.name, target.id?) > rank(&question.name, me)))
     };
     let others = if service.settings.is_locked { service.own_nodes(None).await.unwrap_or_default() } else { Vec::new() };

@@ -15,10 +15,11 @@ use gossip_cdn_server::logging::LogFormat;
 use serde::{Deserialize, Deserializer};
 
 use super::root_key::KeyVariables;
+use super::secret::SecretVariables;
 use super::{ConfigError, LanSetting};
 
 /// Flags of `gossip-cdn node`, and their environment variables. The configuration file has the same settings, except
-/// those that make sense for a single start only. It may also have the root key, for which there is no flag.
+/// those that make sense for a single start only. It may also have the secrets, for which there are no flags.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[expect(rustdoc::bare_urls, rustdoc::invalid_html_tags, reason = "the comments of the fields are the text of --help, not Markdown")]
@@ -27,7 +28,8 @@ pub struct NodeArgs {
     #[serde(skip)]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG", help_heading = "General")]
     pub(super) config: Option<PathBuf>,
-    /// Name of this node in `gossip-cdn member ls`, the console and the metrics [default: the machine's host name]
+    /// Name of this node in `gossip-cdn member ls`, the console and the metrics. An empty node replaces a dead member
+    /// that was given the same name [default: the machine's host name]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_NAME", help_heading = "General")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) name: Option<String>,
@@ -45,9 +47,14 @@ pub struct NodeArgs {
     /// Create a closed network, which only invited nodes can join (see `gossip-cdn invite`)
     #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) closed: bool,
-    /// Join a closed network. Pass the URL of a member that has the same root key, or an invitation from `gossip-cdn
-    /// invite`: - for standard input, or a file name. GOSSIP_CDN_JOIN may also be its text. Only needed at the first start
-    #[arg(long, value_name = "URL|INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true, help_heading = "Network")]
+    /// Nodes of a private network, the same list on each: names or addresses, with ports if these differ from this
+    /// node's. Empty nodes create the network when all of them have answered. See "Network secret" below
+    #[arg(long, value_name = "HOST[:PORT]", env = "GOSSIP_CDN_PEERS", value_delimiter = ',', help_heading = "Network")]
+    #[serde(deserialize_with = "one_or_more")]
+    pub(super) peers: Vec<String>,
+    /// Join a closed network without its secret. Pass an invitation from `gossip-cdn invite`: - for standard input, or
+    /// a file name. GOSSIP_CDN_JOIN may also be its text. Only needed at the first start
+    #[arg(long, value_name = "INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true, help_heading = "Network")]
     pub(super) join: Option<String>,
     /// Use no bootstrap node; the node still contacts the members that it knows, and those named with
     /// `gossip-cdn member introduce`
@@ -127,6 +134,13 @@ pub struct NodeArgs {
     #[serde(skip)]
     #[arg(skip = KeyVariables::read())]
     pub(super) key_variables: KeyVariables,
+    #[arg(skip)]
+    pub(super) secret: Option<Secret>,
+    #[arg(skip)]
+    pub(super) old_secret: Option<Secret>,
+    #[serde(skip)]
+    #[arg(skip = SecretVariables::read())]
+    pub(super) secret_variables: SecretVariables,
     /// Buckets that the node creates when an S3 client first uses them, separated by commas
     #[arg(long, value_name = "NAMES", env = "S3_BUCKET", value_delimiter = ',', help_heading = "Access")]
     pub(super) s3_bucket: Vec<String>,
@@ -183,7 +197,8 @@ pub struct NodeArgs {
     /// cache. The endpoint and credentials are read from the AWS_, GOOGLE_ or AZURE_ environment variables
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS", help_heading = "Storage")]
     pub(super) payloads: Option<String>,
-    /// Failure domain of this node; the copies of a blob go to different zones [default: a zone of its own]
+    /// Failure domain of this node; the copies of a blob and the votes go to different zones [default: a zone of its
+    /// own]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE", help_heading = "Storage")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) zone: Option<String>,

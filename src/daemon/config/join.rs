@@ -1,55 +1,28 @@
-//! Parses `--join`, which is either an invitation or the URL of a member.
+//! Reads the invitation that `--join` names.
 
 use std::io;
 
 use gossip_cdn_protocol::model::admission::{FORMAT, Invitation};
-use gossip_cdn_protocol::model::member::is_base_url;
 
-use super::{ConfigError, base};
+use super::ConfigError;
 
-/// How a node joins a closed network.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Join {
-    /// The node has an invitation.
-    Invitation(Invitation),
-    /// The node asks the member at this base URL for an invitation, and authenticates with the root key.
-    Member(String),
-}
-
-impl Join {
-    /// Reads a URL, an invitation, or the invitation in a file. An invitation may be part of the command that `invite`
-    /// prints.
-    pub(super) fn read(given: &str, has_root_key: bool) -> Result<Self, ConfigError> {
-        if given.trim().is_empty() {
-            return Err(ConfigError("--join (GOSSIP_CDN_JOIN) is empty: set it to the invitation from `gossip-cdn invite`".into()));
-        }
-        if is_base_url(&base(given)) {
-            let no_key = "--join with a URL requires the network's root key: set the same two variables as on the other node, such as \
-                          GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET, or pass an invitation instead";
-            return if has_root_key { Ok(Self::Member(base(given))) } else { Err(ConfigError(no_key.into())) };
-        }
-        let unreadable = |error| {
-            // A URL may contain a password.
-            let given = given.rsplit('@').next().unwrap_or(given);
-            ConfigError(format!(
-                "--join {given}: {error}; expected a URL such as http://10.0.0.2:7701, an invitation, or a file that contains one"
-            ))
-        };
-        let text = match invitation_in(given) {
-            Some(text) => text.to_owned(),
-            None if given == "-" => io::read_to_string(io::stdin()).map_err(unreadable)?,
-            None => std::fs::read_to_string(given).map_err(unreadable)?,
-        };
-        invitation_in(&text).unwrap_or_default().parse().map(Self::Invitation).map_err(|error| ConfigError(format!("--join: {error}")))
+/// Reads an invitation, or the one in a file. It may be part of the command that `invite` prints.
+pub(super) fn read(given: &str) -> Result<Invitation, ConfigError> {
+    if given.trim().is_empty() {
+        return Err(ConfigError("--join (GOSSIP_CDN_JOIN) is empty: set it to the invitation from `gossip-cdn invite`".into()));
     }
-
-    /// The base URLs of the members that the node contacts first.
-    pub fn addresses(&self) -> Vec<String> {
-        match self {
-            Self::Invitation(invitation) => invitation.entrances.iter().map(|entrance| entrance.address.clone()).collect(),
-            Self::Member(address) => vec![address.clone()],
-        }
+    if given.contains("://") {
+        let remedy = "to join by address, set GOSSIP_CDN_SECRET and GOSSIP_CDN_PEERS as `gossip-cdn secret` prints them at a member";
+        return Err(ConfigError(format!("--join takes an invitation, and not a URL: {remedy}")));
     }
+    let unreadable = |error| ConfigError(format!("--join {given}: {error}; expected an invitation, or a file that contains one"));
+    let text = match invitation_in(given) {
+        Some(text) => text.to_owned(),
+        None if given.contains("gcdn-secret-") => return Err(ConfigError("--join has a network secret: use GOSSIP_CDN_SECRET".into())),
+        None if given == "-" => io::read_to_string(io::stdin()).map_err(unreadable)?,
+        None => std::fs::read_to_string(given).map_err(unreadable)?,
+    };
+    invitation_in(&text).unwrap_or_default().parse().map_err(|error| ConfigError(format!("--join: {error}")))
 }
 
 /// The word of a text that looks like an invitation.
@@ -67,29 +40,29 @@ mod tests {
     #[test]
     fn an_invitation_is_read_from_the_flag_a_file_or_the_command_that_was_printed() {
         let entrance = Entrance::new(NodeId::from_public_key(&[1; 32]), "http://a:1".into());
-        let invitation = OwnerKey::of_founder([1; 32]).invite([2; 32], WallTime(1), 1, vec![entrance]);
+        let invitation =
+            OwnerKey::of_founder([1; 32], gossip_cdn_protocol::model::fixture::NETWORK).invite([2; 32], WallTime(1), 1, vec![entrance]);
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("invitation");
         std::fs::write(&path, format!("echo {invitation} | gossip-cdn node --join -\n")).unwrap();
         for given in [invitation.to_string(), format!("echo {invitation} | gossip-cdn node --join -"), path.display().to_string()] {
-            assert_eq!(Join::read(&given, false), Ok(Join::Invitation(invitation.clone())));
+            assert_eq!(read(&given), Ok(invitation.clone()));
         }
         std::fs::write(&path, "nothing").unwrap();
         for wrong in [path.to_str().unwrap(), "gcdn1x", "/none", "node1:7701"] {
-            assert!(Join::read(wrong, true).is_err(), "{wrong}");
+            assert!(read(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn an_empty_value_is_reported_as_empty() {
         for empty in ["", " \n"] {
-            assert!(Join::read(empty, true).unwrap_err().to_string().contains("is empty"), "{empty:?}");
+            assert!(read(empty).unwrap_err().to_string().contains("is empty"), "{empty:?}");
         }
     }
 
     #[test]
-    fn a_url_requires_the_root_key() {
-        assert_eq!(Join::read("http://node1:7701/", true), Ok(Join::Member("http://node1:7701".into())));
-        assert!(Join::read("http://node1:7701", false).unwrap_err().to_string().contains("GOSSIP_CDN_ROOT_KEY"));
+    fn a_url_is_answered_with_the_settings_that_take_one() {
+        assert!(read("http://node1:7701").unwrap_err().to_string().contains("GOSSIP_CDN_PEERS"));
     }
 }

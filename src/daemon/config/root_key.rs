@@ -4,12 +4,13 @@
 //! 2. No flag carries the secret, because other users of the machine can read the arguments of a process.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::model::grant::{KeyId, Secret};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, RootKey};
 
-use super::{ConfigError, NodeArgs};
+use super::{ConfigError, NodeArgs, secret};
 
 /// The names of an id and its secret.
 type Source = [&'static str; 2];
@@ -30,7 +31,14 @@ Root key:
     root_key and root_secret in the --config file
     MINIO_ROOT_USER and MINIO_ROOT_PASSWORD (ignored with --payloads)
     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (ignored with --payloads)
-  The secret must have at least 8 characters. Without a root key, --closed or --join, a new node is open to everybody.";
+  The secret must have at least 8 characters.
+
+Network secret:
+  Nodes with the same GOSSIP_CDN_SECRET (secret in the --config file) and the same --peers form one private network.
+  `gossip-cdn secret` prints one. GOSSIP_CDN_OLD_SECRET (old_secret) is for replacing it after a theft.
+
+The GOSSIP_CDN_ and MINIO_ variables above also exist with the suffix _FILE, and then name a file that holds the value.
+Without a root key, a network secret, --closed or --join, a new node is open to everybody.";
 
 /// The environment variables that can hold a root key, and are not empty.
 #[derive(Debug, Clone, Default)]
@@ -38,11 +46,21 @@ pub(super) struct KeyVariables {
     values: BTreeMap<&'static str, Secret>,
     /// The AWS variables are left out, because they hold the demo's key, which the demo tells users to export.
     pub(super) has_demo_key: bool,
+    /// Why the file that a variable names cannot be used.
+    error: Option<ConfigError>,
 }
 
 impl KeyVariables {
     pub(super) fn read() -> Self {
-        Self::of(std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())))
+        let text = |(name, value): (OsString, OsString)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned());
+        let mut variables = Self::of(std::env::vars_os().map(text));
+        for name in [OWN, MINIO].into_iter().flatten() {
+            match secret::variable(name) {
+                Ok(value) => variables.values.extend(value.map(|value| (name, value))),
+                Err(error) => variables.error = Some(error),
+            }
+        }
+        variables
     }
 
     fn of(environment: impl Iterator<Item = (String, String)>) -> Self {
@@ -51,7 +69,7 @@ impl KeyVariables {
         let mut values: BTreeMap<_, _> = set.filter_map(|(name, value)| Some((known(name)?, Secret::new(value)))).collect();
         let has_demo_key = AWS.map(|name| values.get(name).map(Secret::reveal)) == [Some(DEMO_KEY), Some(DEMO_SECRET)];
         values.retain(|name, _| !(has_demo_key && AWS.contains(name)));
-        Self { values, has_demo_key }
+        Self { values, has_demo_key, error: None }
     }
 
     /// The names of the variables, for the log; `None` if there are none.
@@ -75,6 +93,7 @@ pub struct ConfiguredKey {
 /// Finds the key. With `--payloads`, the AWS and MinIO variables are the credentials of the object store, and must not
 /// give rights at this node.
 pub(super) fn find(variables: &KeyVariables, file: &NodeArgs, has_payloads: bool) -> Result<Option<ConfiguredKey>, ConfigError> {
+    variables.error.clone().map_or(Ok(()), Err)?;
     let set = |source: Source| (source, source.map(|name| variables.values.get(name).map(Secret::reveal)));
     let in_file = [file.root_key.as_deref(), file.root_secret.as_ref().map(Secret::reveal)];
     let sources = [set(OWN), (FILE, in_file.map(|text| text.filter(|text| !text.is_empty()))), set(MINIO), set(AWS)];

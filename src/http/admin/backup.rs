@@ -1,7 +1,7 @@
 //! `POST /-/backup`, which streams a backup of the running node.
 //!
-//! A backup has the secrets of all issued keys, and the owner key if the node has it. So it needs the same credential
-//! as the download of the owner key. The backup of an open node has no secrets.
+//! A backup has the secrets of all issued keys, and the network secret if the node has it. So it needs the same
+//! credential as the download of that secret. The backup of an open node has no secrets.
 
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, post};

@@ -1,11 +1,11 @@
 //! Routes that control who belongs to a closed network: they create invitations, expel nodes and guests (invited
-//! owners), and back up the owner's key.
+//! owners), and tell the network secret.
 //!
 //! These routes work only on a node that has its owner's key.
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpResponse, post};
-use gossip_cdn_schema::members::{InvitationResponse, KeyBackup};
+use gossip_cdn_schema::members::{InvitationResponse, NetworkSettings};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::InvitationRequest;
 use serde::Deserialize;
@@ -74,21 +74,11 @@ pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, 
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Exports the secret key of this node's owner as a backup. Store it in a safe place.
+/// Returns the settings that all nodes of this node's owner need: the network secret, the peers and the root key.
 #[utoipa::path(tag = "node", responses(
-    (status = 200, description = "The key", body = KeyBackup),
-    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
-#[post("/key/backup")]
-pub(crate) async fn back_up(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.export_owner_key().await?))
-}
-
-/// Records that the client has saved the exported key, which ends the reminders to back it up.
-#[utoipa::path(tag = "node", responses(
-    (status = 204, description = "Recorded"),
-    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
-#[post("/key/backup/confirm")]
-pub(crate) async fn confirm_backup(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    service.confirm_owner_key_export().await?;
-    Ok(HttpResponse::NoContent().finish())
+    (status = 200, description = "The settings", body = NetworkSettings),
+    (status = 409, description = "This node is open, or was invited and does not have the secret", content_type = "application/problem+json")))]
+#[post("/-/secret")]
+pub(crate) async fn secret(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.network_settings().await?))
 }

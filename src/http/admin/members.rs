@@ -1,12 +1,11 @@
 //! Membership routes: list the known nodes, connect to a new node, or remove a node that is gone for good.
 
 use actix_web::http::header;
-use actix_web::web::{Data, Path, Query};
+use actix_web::web::{Data, Path};
 use actix_web::{HttpResponse, delete, get, post};
 use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::Introduced;
-use serde::Deserialize;
 
 use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, MayRead, Membership};
@@ -41,29 +40,16 @@ pub(crate) async fn introduce(
     }
 }
 
-/// What may be given up with a member.
-#[derive(Debug, Deserialize, utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct ForgetQuery {
-    /// `true` forgets the member even if no other one has the owner key.
-    without_owner_key: Option<bool>,
-}
-
 /// Removes a member that is dead or has left from the membership list.
 ///
 /// The other nodes stop contacting the removed member. It can still rejoin by contacting them.
-#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id"), ForgetQuery), responses(
+#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
     (status = 204, description = "The member was removed, or had already been removed"),
     (status = 400, description = "The id is not a valid node id", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
-    (status = 409, description = "The member may still be running (its state is `alive` or `suspect`), is this node itself, or is the only one with the owner key", content_type = "application/problem+json")))]
+    (status = 409, description = "The member may still be running (its state is `alive` or `suspect`), or is this node itself", content_type = "application/problem+json")))]
 #[delete("/members/{id}")]
-pub(crate) async fn forget(
-    _may: MayAdmin<Membership>,
-    id: Path<String>,
-    query: Query<ForgetQuery>,
-    service: Data<Service>,
-) -> Result<HttpResponse, HttpError> {
-    service.forget(id.parse()?, query.without_owner_key == Some(true)).await?;
+pub(crate) async fn forget(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    service.forget(id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -37,7 +37,7 @@ pub(crate) async fn placement(_may: MayRead, service: Data<Service>) -> Result<H
     responses((status = 200, description = "The change is saved on this node and is replicating to the others", body = PlacementResponse),
     (status = 400, description = "The parameters are invalid, or the change cannot be applied", content_type = "application/problem+json"),
     (status = 403, description = "Only nodes of the founder (the network's creator) can change the settings", content_type = "application/problem+json"),
-    (status = 409, description = "A drain would retire the only node with the owner key, which was never exported", content_type = "application/problem+json")))]
+    (status = 409, description = "A drain would retire the only data folder that has the network secret", content_type = "application/problem+json")))]
 #[post("/-/placement")]
 pub(crate) async fn change_placement(
     _may: MayAdmin<Membership>,

@@ -133,6 +133,7 @@ impl<'request> Site<'request> {
         let Self { request, service, name } = self;
         auth::admit_visitor(request, service)?;
         service.settings.unconfirmed.check()?;
+        service.settings.unfilled.check()?;
         // The bucket's setting opens its files as a shared link would.
         request.extensions_mut().insert(Principal::Link(Shared::Folder { bucket: name.bucket.clone(), prefix: FILES.to_owned() }));
         request.extensions_mut().insert(path.clone());

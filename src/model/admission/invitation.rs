@@ -1,7 +1,6 @@
 //! Invitations, and their encoding as text that a user can copy.
 //!
-//! An invitation admits either more nodes of an existing owner, or a new owner (a guest). The same format also holds
-//! the backup of an owner's key. The format has these parts:
+//! An invitation admits either more nodes of an existing owner, or a new owner (a guest). The format has these parts:
 //!
 //! - The *charter* is the certificate for a guest's key.
 //! - The *terms* are the invitation's expiry time and number of uses, with a signature.
@@ -10,10 +9,10 @@
 //! The text is [`FORMAT`] followed by these fields in base64url, with sizes in bytes:
 //!
 //! ```text
-//! invitation  network (32), secret (32), kind (1), what the kind names, entrances, checksum (3)
+//! invitation  network, secret (32), kind (1), what the kind names, entrances, checksum (3)
 //! kind 0      for nodes: charter, terms
 //! kind 1      for a guest: guest, terms
-//! kind 2      the backup of an owner's key: charter
+//! network     id (16), key (32)
 //! charter     0 for the founder; or 1, the key of the guest's invitation (32), its terms, guest, key (32),
 //!             signature (64)
 //! terms       until (8), uses (4), signature (64)
@@ -28,8 +27,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use super::{Charter, Terms};
-use crate::ids::{NodeId, PublicKey};
+use super::{Charter, Network, Terms};
+use crate::ids::{NetworkId, NodeId, PublicKey};
 use crate::member::is_base_url;
 use crate::owner::{Guest, OwnerId};
 use crate::signing::{SecretKey, Signature};
@@ -43,8 +42,8 @@ pub const FORMAT: &str = "gcdn1";
 /// An invitation to a closed network. Its text is what a person copies to the new node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invitation {
-    /// The key of the network.
-    pub network: PublicKey,
+    /// The network.
+    pub network: Network,
     /// Members through which the new node enters; at most [`MAX_ENTRANCES`].
     pub entrances: Vec<Entrance>,
     pub(super) secret: SecretKey,
@@ -74,13 +73,12 @@ impl Entrance {
 
 /// What a node becomes with an invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a node holds one at a time")]
 pub(super) enum Invited {
     /// One more node of the owner with that charter.
     Node(Option<Charter>, Terms),
     /// The first node of a new owner.
     Guest(Guest, Terms),
-    /// A node that has the key of the owner with that charter. The secret is that key.
-    KeyHolder(Option<Charter>),
 }
 
 /// A text that is no invitation.
@@ -92,18 +90,16 @@ impl Invitation {
     /// The owner of the nodes that come with it.
     pub fn owner(&self) -> OwnerId {
         match &*self.invited {
-            Invited::Node(charter, _) | Invited::KeyHolder(charter) => {
-                charter.as_ref().map_or(OwnerId::FOUNDER, |charter| charter.guest.id)
-            }
+            Invited::Node(charter, _) => charter.as_ref().map_or(OwnerId::FOUNDER, |charter| charter.guest.id),
             Invited::Guest(guest, _) => guest.id,
         }
     }
 
-    /// When it ends; `None` unless it is for nodes, and gives no key of an owner.
+    /// When it ends; `None` if it is for a guest.
     pub fn for_nodes_until(&self) -> Option<WallTime> {
         match &*self.invited {
             Invited::Node(_, terms) => Some(terms.until),
-            Invited::Guest(..) | Invited::KeyHolder(_) => None,
+            Invited::Guest(..) => None,
         }
     }
 }
@@ -113,9 +109,8 @@ impl fmt::Display for Invitation {
         let invited = match &*self.invited {
             Invited::Node(charter, terms) => [vec![0], charter_bytes(charter.as_ref()), terms_bytes(terms)].concat(),
             Invited::Guest(guest, terms) => [vec![1], guest_bytes(guest), terms_bytes(terms)].concat(),
-            Invited::KeyHolder(charter) => [vec![2], charter_bytes(charter.as_ref())].concat(),
         };
-        let mut bytes = [&self.network.0[..], &self.secret.to_bytes(), &invited].concat();
+        let mut bytes = [&network_bytes(self.network)[..], &self.secret.to_bytes(), &invited].concat();
         for Entrance { address, node } in &self.entrances {
             bytes.extend([&node.to_be_bytes()[..], address.trim_start_matches("http://").as_bytes(), b"\n"].concat());
         }
@@ -139,6 +134,10 @@ fn checksum(bytes: &[u8]) -> [u8; 3] {
     [a, b, c]
 }
 
+pub(super) fn network_bytes(network: Network) -> Vec<u8> {
+    [&network.id.0.as_bytes()[..], &network.key.0].concat()
+}
+
 fn terms_bytes(terms: &Terms) -> Vec<u8> {
     [&terms.until.0.to_be_bytes()[..], &terms.uses.to_be_bytes(), &terms.signature.0].concat()
 }
@@ -148,21 +147,20 @@ pub(super) fn guest_bytes(guest: &Guest) -> Vec<u8> {
     [&guest.id.0.to_be_bytes()[..], &[u8::from(guest.votes), length], guest.name.as_bytes()].concat()
 }
 
-fn charter_bytes(charter: Option<&Charter>) -> Vec<u8> {
+pub(super) fn charter_bytes(charter: Option<&Charter>) -> Vec<u8> {
     let Some(Charter { guest, key, terms, accepted }) = charter else { return vec![0] };
     [&[1][..], &terms.key.0, &terms_bytes(terms), &guest_bytes(guest), &key.0, &accepted.0].concat()
 }
 
 /// The bytes of an invitation that are still to be read. Each method returns `None` if they end early.
-struct Unread<'a>(&'a [u8]);
+pub(super) struct Unread<'a>(pub(super) &'a [u8]);
 
 impl Unread<'_> {
     fn invitation(mut self) -> Option<Invitation> {
-        let (network, secret) = (PublicKey(self.array()?), SecretKey::from(self.array::<32>()?));
+        let (network, secret) = (self.network()?, SecretKey::from(self.array::<32>()?));
         let invited = Box::new(match self.array()? {
             [0] => Invited::Node(self.charter()?, self.terms(secret.public())?),
             [1] => Invited::Guest(self.guest()?, self.terms(secret.public())?),
-            [2] => Invited::KeyHolder(self.charter()?),
             _ => return None,
         });
         let entrances: Vec<Entrance> = std::iter::from_fn(|| self.entrance()).collect();
@@ -177,7 +175,11 @@ impl Unread<'_> {
         is_base_url(&address).then_some(Entrance { address, node })
     }
 
-    fn charter(&mut self) -> Option<Option<Charter>> {
+    pub(super) fn network(&mut self) -> Option<Network> {
+        Some(Network { id: NetworkId(uuid::Uuid::from_bytes(self.array()?)), key: PublicKey(self.array()?) })
+    }
+
+    pub(super) fn charter(&mut self) -> Option<Option<Charter>> {
         if self.array()? == [0] {
             return Some(None);
         }
@@ -197,7 +199,7 @@ impl Unread<'_> {
         Some(Guest { id, name, votes: votes != 0 })
     }
 
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.0.split_off(..N)?.try_into().ok()
     }
 }

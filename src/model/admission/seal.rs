@@ -10,8 +10,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Credentials;
-use crate::ids::{BlobId, NodeId, PublicKey};
+use super::{Credentials, Network};
+use crate::ids::{BlobId, NodeId};
 use crate::member::Member;
 use crate::record::json;
 use crate::signing::Signature;
@@ -46,10 +46,10 @@ impl Credentials {
 }
 
 impl Seal {
-    /// Whether `writer` has made it for that content, with any of its keys.
-    pub fn holds(&self, network: PublicKey, writer: &Member, log: NodeId, blob: BlobId, content: &Content) -> bool {
+    /// Whether `writer` has made it for that content, with any key since its admission.
+    pub fn holds(&self, network: Network, writer: &Member, log: NodeId, blob: BlobId, content: &Content) -> bool {
         let said = requested(network, log, (self.period, self.made), blob, content);
-        writer.id == self.writer && writer.keys().rev().any(|key| key.has_signed(&said, self.signature))
+        writer.id == self.writer && writer.admitted_keys().any(|key| key.has_signed(&said, self.signature))
     }
 
     /// Whether its request to `log` was over when `held` was written, so that it must not replace that version.
@@ -62,10 +62,10 @@ impl Seal {
     }
 }
 
-fn requested(network: PublicKey, log: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> [u8; 32] {
+fn requested(network: Network, log: NodeId, (period, made): (u64, WallTime), blob: BlobId, content: &Content) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key(REQUESTED);
     hasher
-        .update(&network.0)
+        .update(network.id.0.as_bytes())
         .update(log.0.as_bytes())
         .update(&period.to_be_bytes())
         .update(&made.0.to_be_bytes())

@@ -12,7 +12,7 @@
 
 use uuid::Uuid;
 
-use super::{ContentHash, NodeId, PublicKey};
+use super::{ContentHash, NetworkId, NodeId};
 
 const FIRST: [u8; 4] = [0xff; 4];
 const LATER: [u8; 4] = [0xff, 0xff, 0xff, 0xfe];
@@ -20,15 +20,15 @@ const LATER: [u8; 4] = [0xff, 0xff, 0xff, 0xfe];
 impl NodeId {
     /// The writer of the versions that a log of timeline 0 decides: a UUID of version 4, so that no key can have
     /// it. It changes when the network is closed, because newcomers could not check the unsigned versions from before.
-    pub fn of_log(log: Uuid, network: Option<PublicKey>) -> Self {
-        let hash = ContentHash::of(&[&log.as_bytes()[..], &network.map_or([0; 32], |key| key.0)].concat());
+    pub fn of_log(log: Uuid, network: Option<NetworkId>) -> Self {
+        let hash = ContentHash::of(&[&log.as_bytes()[..], &network.map_or([0; 32], |id| ContentHash::of(id.0.as_bytes()).0)].concat());
         let mut bytes = hash.tag();
         bytes[..4].copy_from_slice(&FIRST);
         Self(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
 
     /// The writer of the versions that a later timeline of `ancestor` decides.
-    pub fn of_timeline(log: Uuid, ancestor: Uuid, timeline: u16, network: Option<PublicKey>) -> Self {
+    pub fn of_timeline(log: Uuid, ancestor: Uuid, timeline: u16, network: Option<NetworkId>) -> Self {
         let mut bytes = Self::of_log(ancestor, network).0.into_bytes();
         bytes[..4].copy_from_slice(&LATER);
         bytes[4..6].copy_from_slice(&timeline.to_be_bytes());

@@ -19,7 +19,7 @@ use crate::log::epoch::Epoch;
 use crate::log::message::{Channel, Message, MessageId};
 use crate::log::ordered::{Accepted, Ballot, Batch};
 use crate::model::error::StoreError;
-use crate::model::ids::{NodeId, PublicKey};
+use crate::model::ids::{NetworkId, NodeId};
 use crate::model::time::WallTime;
 
 /// How a log began.
@@ -40,6 +40,13 @@ pub struct Founding {
 }
 
 impl Founding {
+    /// The log of a network that several nodes found together. Each of its first `voters` computes the same one.
+    pub fn of_network(network: NetworkId, voters: &[NodeId]) -> Option<Self> {
+        let id = uuid::Builder::from_random_bytes(crate::model::ids::ContentHash::of(network.0.as_bytes()).tag()).into_uuid();
+        let others = [voters.get(1).copied(), voters.get(2).copied()];
+        Some(Self { id, founder: *voters.first()?, others, descent: None, began_empty: true })
+    }
+
     /// The first log of its line. A log that no recovery founded is its own ancestor.
     pub fn ancestor(&self) -> Uuid {
         self.descent.map_or(self.id, |(ancestor, _)| ancestor)
@@ -55,8 +62,8 @@ impl Founding {
         self.ancestor() == other.ancestor() && self.timeline() > other.timeline()
     }
 
-    /// The id under which it writes the versions that it decides. `network` is the key of a closed network.
-    pub fn writer_id(&self, network: Option<PublicKey>) -> NodeId {
+    /// The id under which it writes the versions that it decides. `network` is the id of a closed network.
+    pub fn writer_id(&self, network: Option<NetworkId>) -> NodeId {
         match self.descent {
             Some((ancestor, timeline)) => NodeId::of_timeline(self.id, ancestor, timeline, network),
             None => NodeId::of_log(self.id, network),

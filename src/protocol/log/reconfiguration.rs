@@ -15,8 +15,8 @@
 //! half of the votes ([`super::zones`]). A voter that has been down for long is replaced first, from any zone.
 //!
 //! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even without a
-//! replacement. The delay lets a live voter refute a false report of its removal. A voter that is shutting down may
-//! resign ([`super::replica::Replica::retire`]).
+//! replacement. The delay lets a live voter refute a false report of its removal. There is no delay if another node
+//! has taken its place. A voter that is shutting down may resign ([`super::replica::Replica::retire`]).
 //!
 //! 1. An epoch ends only after it is sealed. Sealing has two steps. First, a quorum of the epoch's voters lists the
 //!    messages that they have. Then the sealing voter waits until a quorum has every listed message. As a result, a
@@ -147,7 +147,8 @@ impl Reconfiguration {
         leaver.filter(|_| candidate.is_some() || self.has_sleeper).map(|voter| epoch.without(voter))
     }
 
-    /// Like [`Self::wanted`], but the votes follow the zones where that is possible. `me` proposes the epoch, and stays.
+    /// Like [`Self::wanted`], but the votes follow the zones where that is possible. `me` proposes the epoch, and
+    /// stays.
     pub(super) fn wanted_in_zones<'a>(
         &self,
         epoch: &Epoch,

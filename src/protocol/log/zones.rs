@@ -34,7 +34,7 @@ mod tests {
 
     /// The zones of the chosen voters. Each letter is a node in that zone, and `-` is a node without one.
     fn chosen(zones: &str, most: usize) -> Option<String> {
-        let zone = |at: usize| Some(&zones[at..=at]).filter(|zone| *zone != "-");
+        let zone = |at: usize| zones.get(at..=at).filter(|zone| *zone != "-");
         let nodes = Vec::from_iter((0..zones.len()).map(|at| (node(u8::try_from(at).unwrap()), zone(at))));
         let voters = balanced(&nodes, most)?;
         Some(nodes.iter().filter(|(node, _)| voters.contains(node)).map(|(_, zone)| zone.unwrap_or("-")).collect())

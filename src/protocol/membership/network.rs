@@ -1,5 +1,6 @@
 //! The view of the members that the log gets.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
@@ -10,18 +11,25 @@ use crate::log::replica::Network;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
 
+impl Membership {
+    /// Makes these former members lose their votes at once, unless they are admitted again.
+    pub(crate) fn disowning(self, disowned: BTreeSet<NodeId>) -> Self {
+        Self { disowned, ..self }
+    }
+}
+
 impl Network for Membership {
     fn is_live(&self, node: NodeId) -> bool {
         Self::is_live(self, node)
     }
 
     fn vacated_after(&self, node: NodeId) -> Option<Duration> {
-        if self.vacating.contains(&node) {
+        if self.vacating.contains(&node) || self.disowned.contains(&node) && self.member(node).is_none() {
             return Some(Duration::ZERO);
         }
         let member = self.member(node).filter(|member| member.state == MemberState::Forgotten)?;
-        // One that was expelled cannot come back.
-        Some(if member.is_expelled() { Duration::ZERO } else { VOTER_GRACE })
+        // One that was expelled cannot come back, and one that was replaced will not.
+        Some(if member.is_expelled() || self.is_replaced(member) { Duration::ZERO } else { VOTER_GRACE })
     }
 
     fn has_met(&self, node: NodeId) -> bool {

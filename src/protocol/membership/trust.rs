@@ -33,6 +33,26 @@ impl Membership {
         self.owner_of(id) == Some(self.me.owner())
     }
 
+    /// Whether that member was admitted only by the network's old key, which is being replaced.
+    pub fn is_outdated(&self, id: NodeId) -> bool {
+        self.member(id).is_some_and(|member| member.authority() != self.me.authority())
+    }
+
+    /// Whether this node may tell that one the secrets of its owner, and take them from it.
+    pub fn shares_secrets(&self, id: NodeId) -> bool {
+        self.me.proof.is_some() && self.is_own(id) && !self.is_outdated(id)
+    }
+
+    /// Whether that claim admits an outdated member again. It then replaces whatever was said under the old key.
+    pub(crate) fn readmits(&self, claim: &Member) -> bool {
+        self.is_outdated(claim.id) && claim.authority() == self.me.authority()
+    }
+
+    /// Whether a live member, which may be this node, has the place of that one. This passes over all members.
+    pub fn is_replaced(&self, member: &Member) -> bool {
+        self.nodes_of(member.owner()).any(|other| other.state.is_live() && other.has_place_of(member))
+    }
+
     /// Whether this node takes from that one what it cannot check.
     pub fn trusts(&self, id: NodeId) -> bool {
         self.speaks_for(id, OwnerId::FOUNDER)

@@ -45,6 +45,7 @@ impl<S: Store> Node<S> {
             Command::Count(payloads) => self.with_placement(now, out, |placement, cx| placement.begin_count(cx, Some(call), payloads)),
             Command::Layout(change) => self.with_placement(now, out, |placement, cx| placement.on_layout_change(cx, call, change)),
             Command::Introduce(address) => self.on_introduce(call, address, out),
+            Command::Meet(claim) => self.on_meet(now, call, *claim, out),
             Command::Ledger(change) => self.on_ledger_change(now, call, change, out),
             Command::Say(say) => self.on_say(now, call, say, out),
             Command::AdoptLog(id) => self.on_adopt(now, call, id, out),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::calls::{ClientCall, PeerCall, PersistId};
 use crate::io::{AdoptError, Event, LogStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayError, Standing};
-use crate::log::disk::LogChange;
+use crate::log::disk::{Founding, LogChange};
 use crate::log::message::{Channel, MessageId};
 use crate::log::replica::{Effect, LogPurpose, Replica, World};
 use crate::log::rpc::{Ask, Head, LogAnswer, LogCall};
@@ -372,8 +372,19 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// The first log of this node's network, if this node is one of several founders.
+    fn first_log(&self) -> Option<Founding> {
+        let own = &self.credentials.as_ref().filter(|credentials| credentials.node.first_voters.contains(&self.id()))?.node;
+        Founding::of_network(own.network.id, &own.first_voters)
+    }
+
     /// Does what has become due for the log.
     pub(super) fn keep_log(&mut self, now: Now, out: &mut Outbox) {
+        if self.log.founding().is_none()
+            && let Some(founding) = self.first_log()
+        {
+            self.with_log(now, out, |replica, _, out| replica.adopt(founding, out));
+        }
         let is_empty = self.records.summary().root().count == 0;
         if let Some(until) = self.log_clients.founds
             && self.with_log(now, out, |replica, world, out| replica.found(world, until, is_empty, out))

@@ -524,6 +524,19 @@ impl<S: Store> Node<S> {
         self.introduce(address, Some(call), out);
     }
 
+    /// A listed peer has shown its claim. It counts like that of any stranger.
+    pub(super) fn on_meet(&mut self, now: Now, call: ClientCall, claim: Member, out: &mut Outbox) {
+        let id = claim.id;
+        if id != self.id() && claim.validate(Horizon::at(now.wall)).is_ok() {
+            let is_news = !self.take_members(now, Informant::Unknown, vec![claim], out).is_empty();
+            if self.membership.owner_of(id).is_some() && (is_news || !self.membership.is_live(id) || !self.membership.has_heard(id)) {
+                self.begin_exchange(now, id, out);
+            }
+        }
+        let stranger = || CallError::Refused("the peer is not a member of this closed network".into());
+        out.push(Output::Reply(call, Reply::Introduce(self.membership.member(id).cloned().ok_or_else(stranger))));
+    }
+
     /// Exchanges member lists with the node at that address.
     pub(super) fn introduce(&mut self, address: String, call: Option<ClientCall>, out: &mut Outbox) {
         // Whoever answers there may be a stranger. A closed network tells it nothing about others.

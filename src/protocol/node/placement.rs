@@ -96,7 +96,8 @@ impl<S: Store> Node<S> {
             let offers = self.placement.layout().offers.iter();
             self.membership.zones = offers.filter_map(|(id, offer)| Some((*id, offer.zone.clone()?))).collect();
         }
-        let founded_log = self.log.founding().is_some_and(|founding| founding.founder == self.id());
+        let is_first_voter = self.credentials.as_ref().is_some_and(|credentials| credentials.node.first_voters.contains(&self.id()));
+        let founded_log = self.log.founding().is_some_and(|founding| founding.founder == self.id() || is_first_voter);
         self.with_placement(now, out, |placement, cx| placement.check_capacity(cx, founded_log).and_then(|()| placement.repair(cx)))
     }
 

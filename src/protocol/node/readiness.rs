@@ -12,7 +12,6 @@ use std::time::Duration;
 use crate::calls::PersistId;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
-use crate::model::owner::OwnerId;
 use crate::model::time::Now;
 use crate::node::Node;
 use crate::store::Store;
@@ -25,7 +24,7 @@ pub const STARTUP_WAIT: Duration = Duration::from_secs(10);
 pub enum Acceptance {
     /// The node is a member, as far as it knows. It may be cut off.
     Accepted,
-    /// The node has an invitation, but no member has answered it yet.
+    /// The node has an invitation or the secret, but no member has answered it yet.
     Pending,
     /// The node was expelled, every member that it reaches refuses it, or most members have an incompatible version.
     Refused,
@@ -33,28 +32,39 @@ pub enum Acceptance {
 
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
+    /// Whether this node knows that its network has other nodes, even while it knows none of them.
+    expects_members: bool,
     /// The trusted members whose last response was a refusal of this node's admission.
     pub(super) refusers: BTreeSet<NodeId>,
     /// The last persist that the first reconciliation needs; `None` until that reconciliation has ended.
     reconciled: Option<PersistId>,
     /// Whether this node has taken the records of a trusted member since its start.
     has_compared_records: bool,
+    /// The last persist that the first reconciliation with a voter needs; `None` until that has ended.
+    reconciled_with_voter: Option<PersistId>,
     /// Whether it has taken the ledger of another node of its owner since its start.
     pub(super) has_compared_ledger: bool,
+}
+
+impl Readiness {
+    pub(super) fn new(expects_members: bool) -> Self {
+        Self { expects_members, ..Self::default() }
+    }
 }
 
 impl<S: Store> Node<S> {
     /// Whether the network accepts this node.
     pub fn acceptance(&self) -> Acceptance {
-        let Some(credentials) = &self.credentials else { return Acceptance::Accepted };
+        if self.credentials.is_none() {
+            return Acceptance::Accepted;
+        }
         let refusers = &self.readiness.refusers;
         let is_refused = refusers.iter().any(|id| self.may_return(*id)) && self.answering().all(|id| refusers.contains(&id));
-        // With the founder's key a node admits itself, for example after all other nodes were lost.
-        let needs_admission = || self.membership.me().owner() != OwnerId::FOUNDER || credentials.node.owner_key().is_none();
-        let is_newcomer = self.membership.others().next().is_none() && !credentials.node.entrances.is_empty();
+        // A node that is the only voter has recovered the network.
+        let is_newcomer = self.readiness.expects_members && self.membership.others().next().is_none() && !self.log.is_only_voter();
         if self.expelled.is_some() || is_refused || self.is_outnumbered() || is_newcomer && self.refused.is_some() {
             Acceptance::Refused
-        } else if is_newcomer && needs_admission() {
+        } else if is_newcomer {
             Acceptance::Pending
         } else {
             Acceptance::Accepted
@@ -64,9 +74,16 @@ impl<S: Store> Node<S> {
     /// Whether this node knows other members, and has yet to store the records that it missed while it was down.
     pub fn awaits_reconciliation(&self) -> bool {
         match self.readiness.reconciled {
-            Some(last) => self.after.keys().next().is_some_and(|oldest| *oldest <= last),
+            Some(last) => !self.is_stored(last),
             None => self.has_other_members(),
         }
+    }
+
+    /// Whether this node has stored all records of a voter since its start, or is the only voter. A node that began
+    /// empty waits for this, because any other member may be just as empty.
+    pub fn has_records_of_voter(&self) -> bool {
+        self.readiness.reconciled_with_voter.is_some_and(|last| self.is_stored(last))
+            || self.log.founding().is_some() && self.log.is_only_voter()
     }
 
     /// Whether this node has compared its records and its ledger with those of another node since its start. It need
@@ -114,6 +131,9 @@ impl<S: Store> Node<S> {
     /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted member answers.
     pub(super) fn on_reconciled(&mut self, peer: NodeId) {
         self.readiness.has_compared_records |= self.membership.trusts(peer);
+        if self.log.founding().is_some() && self.log.epoch().voters.contains(&peer) {
+            self.readiness.reconciled_with_voter = self.readiness.reconciled_with_voter.or(Some(self.last_persist()));
+        }
         if self.readiness.reconciled.is_none() && (self.membership.trusts(peer) || !self.hears_trusted_member()) {
             self.end_startup();
         }
@@ -131,6 +151,14 @@ impl<S: Store> Node<S> {
     }
 
     fn end_startup(&mut self) {
-        self.readiness.reconciled = Some(self.after.keys().next_back().copied().unwrap_or_default());
+        self.readiness.reconciled = Some(self.last_persist());
+    }
+
+    fn last_persist(&self) -> PersistId {
+        self.after.keys().next_back().copied().unwrap_or_default()
+    }
+
+    fn is_stored(&self, last: PersistId) -> bool {
+        self.after.keys().next().is_none_or(|oldest| *oldest > last)
     }
 }

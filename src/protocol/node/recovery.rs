@@ -24,7 +24,7 @@ use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::node::sync::Via;
 use crate::node::writes::LISTENING;
-use crate::node::{MAX_RECONCILED_AT_ONCE, Node, Purpose};
+use crate::node::{Acceptance, MAX_RECONCILED_AT_ONCE, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::catch_up::{CatchUp, Progress};
@@ -278,7 +278,7 @@ impl<S: Store> Node<S> {
     fn found_if_stranded(&mut self, now: Now, out: &mut Outbox) {
         let is_stranded = crate::writes::is_stranded(&self.log, &self.membership) && self.contacts.introduced().is_empty();
         let is_needed = || self.writes.has_clients() || self.log.pending().next().is_some();
-        if is_stranded && is_needed() && now.instant >= self.started + LISTENING {
+        if is_stranded && self.acceptance() == Acceptance::Accepted && is_needed() && now.instant >= self.started + LISTENING {
             self.with_log(now, out, |replica, world, out| replica.found_again(world, None, &[], out));
         }
     }

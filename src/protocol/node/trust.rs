@@ -19,7 +19,7 @@ use std::time::Duration;
 use crate::calls::{ClientCall, Target};
 use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
-use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, NotAdmitted, Scope};
+use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, Network, NotAdmitted, Scope};
 use crate::model::grant::ledger::{Ledger, LedgerChange};
 use crate::model::grant::link::SignedLink;
 use crate::model::grant::{Invalid, IssuedKey};
@@ -50,8 +50,8 @@ pub(super) enum Informant {
 }
 
 impl<S: Store> Node<S> {
-    /// The key of the network, if it is closed.
-    pub fn network(&self) -> Option<PublicKey> {
+    /// The network, if it is closed.
+    pub fn network(&self) -> Option<Network> {
         self.credentials.as_ref().map(|credentials| credentials.node.network)
     }
 
@@ -89,11 +89,14 @@ impl<S: Store> Node<S> {
         // A newcomer sends its own claim alone. So a stranger costs the check of one claim.
         let (Err(NotAdmitted::Uninvited), Request::Members(MembersRequest { members, .. })) = (known, &request.body) else { return known };
         let [own] = &members[..] else { return known };
+        let own = &self.facing(own.clone());
         if own.key_id() != request.sender || own.incarnation > MODEST || !self.is_proven(own) {
             return known;
         }
         match self.membership.member(own.id) {
-            held if own.is_expelled() || held.is_some_and(Member::is_expelled) => Err(NotAdmitted::Expelled),
+            held if own.is_expelled() || held.is_some_and(Member::is_expelled) && !self.membership.readmits(own) => {
+                Err(NotAdmitted::Expelled)
+            }
             Some(_) => Ok(own.id),
             None => self.lets_in(now, Informant::Unknown, own).map(|()| own.id),
         }
@@ -103,7 +106,7 @@ impl<S: Store> Node<S> {
     /// founded. It may have lost its data folder, and the caller may be a member of its former network. Anybody can
     /// make such a call, so it is only reported.
     pub(super) fn on_uninvited(&mut self, now: Now, request: &Request, out: &mut Outbox) {
-        let has_founded = self.credentials.as_ref().is_some_and(|credentials| credentials.node.entrances.is_empty());
+        let has_founded = self.credentials.as_ref().is_some_and(|credentials| credentials.node.began_alone());
         if has_founded
             && self.membership.others().next().is_none()
             && let Request::Members(MembersRequest { members, .. }) = request
@@ -121,7 +124,7 @@ impl<S: Store> Node<S> {
             _ if self.credentials.is_none() => true,
             (Some(member), _) => !member.is_expelled(),
             (None, Answer::Members(list)) => {
-                list.members.iter().find(|claim| claim.id == answer.sender).is_some_and(|own| self.is_proven(own))
+                list.members.iter().find(|claim| claim.id == answer.sender).is_some_and(|own| self.is_proven(&self.facing(own.clone())))
             }
             (None, _) => false,
         }
@@ -134,17 +137,19 @@ impl<S: Store> Node<S> {
     }
 
     /// What this node believes of a claim; `None` if nothing, or nothing new.
-    pub(super) fn credit(&mut self, now: Now, from: Informant, mut claim: Member) -> Option<Member> {
+    pub(super) fn credit(&mut self, now: Now, from: Informant, claim: Member) -> Option<Member> {
         if self.credentials.is_none() {
             return claim.proof.is_none().then_some(claim);
         }
+        let mut claim = self.facing(claim);
         let is_mine = claim.id == self.id();
         if !is_mine {
             claim.state = self.believed_state(from, &claim);
         }
         let held = self.membership.member(claim.id);
         // A claim about this node may show a twin, even if it is older than this node's own.
-        let is_news = held.is_none_or(|held| if is_mine { claim != *held } else { claim.overrides(held) });
+        let is_news =
+            held.is_none_or(|held| if is_mine { claim != *held } else { claim.overrides(held) }) || self.membership.readmits(&claim);
         let is_welcome = held.is_some() || self.lets_in(now, from, &claim).is_ok();
         if !is_news || !is_welcome || claim.incarnation > MODEST {
             return None;
@@ -178,10 +183,6 @@ impl<S: Store> Node<S> {
 
     fn is_entrance(&self, node: NodeId) -> bool {
         self.credentials.iter().flat_map(|credentials| &credentials.node.entrances).any(|entrance| entrance.is(node))
-    }
-
-    fn is_proven(&self, claim: &Member) -> bool {
-        self.network().is_some_and(|network| claim.is_proven(network, self.membership.member(claim.id)))
     }
 
     /// Whether a node that is no member yet may become one now, if the signatures of its claim hold.
@@ -316,7 +317,7 @@ impl<S: Store> Node<S> {
     /// The public keys with which a node may have signed shared links that are valid here.
     pub fn signer_keys(&self, signer: NodeId) -> Result<Vec<PublicKey>, Invalid> {
         match self.membership.member(signer) {
-            Some(member) if self.is_own(signer) => Ok(member.keys().collect()),
+            Some(member) if self.is_own(signer) => Ok(member.admitted_keys().collect()),
             Some(member) if member.is_expelled() => Err(Invalid::Exposed),
             Some(_) | None => Err(Invalid::Foreign),
         }
@@ -327,7 +328,7 @@ impl<S: Store> Node<S> {
         if now.wall >= key.until {
             return Err(Invalid::Expired(key.until));
         }
-        if key.expulsions < self.expulsions() { Err(Invalid::Exposed) } else { Ok(()) }
+        if self.is_exposed(key) { Err(Invalid::Exposed) } else { Ok(()) }
     }
 
     /// Checks that a link has not expired, and that neither it nor its creator is revoked. The caller checks the rest.
@@ -340,14 +341,10 @@ impl<S: Store> Node<S> {
         if is_revoked { Err(Invalid::Revoked) } else { Ok(()) }
     }
 
-    /// How many nodes of this node's owner were expelled.
-    pub fn expulsions(&self) -> usize {
-        self.membership.nodes_of(self.membership.me().owner()).filter(|member| member.is_expelled()).count()
-    }
-
-    /// Whether a node belongs to this node's owner, and was not expelled. An open network has no owners.
+    /// Whether a node belongs to this node's owner, and is neither expelled nor outdated. An open network has no
+    /// owners.
     pub(super) fn is_own(&self, node: NodeId) -> bool {
-        self.credentials.is_some() && self.membership.is_own(node)
+        self.membership.shares_secrets(node)
     }
 
     /// A client changes the ledger.
@@ -395,8 +392,8 @@ impl<S: Store> Node<S> {
         }
         // A secret waits until this node knows of the expulsions before it. Otherwise this node could pass it on to an
         // expelled node, and a node could plant a secret that outlives its own expulsion.
-        let expulsions = self.expulsions();
-        theirs.retain(|key| key.expulsions <= expulsions);
+        let (expulsions, owner_key) = (self.expulsions(), self.owner_fingerprint());
+        theirs.retain(|key| key.expulsions <= expulsions || key.owner_key != owner_key);
         self.readiness.has_compared_ledger = true;
         let before = self.ledger.clone();
         self.ledger.merge(theirs);

@@ -24,6 +24,7 @@ impl<S: Store> Node<S> {
         self.beat(now, out);
         self.make_contacts(now, out);
         self.end_expelling(now, out);
+        self.retire_predecessors(now, out);
         self.exchange(now, out);
         self.request_records(now, out)?;
         self.notice_solitude(now);

@@ -49,7 +49,7 @@ impl<S: Store> Node<S> {
 
     /// The writer of the versions that this node's log decides.
     pub fn log_writer_id(&self) -> Option<NodeId> {
-        self.log.founding().map(|founding| founding.writer_id(self.network()))
+        self.log.founding().map(|founding| founding.writer_id(self.network().map(|network| network.id)))
     }
 
     /// The request of a client that waits for an ordered write, for the simulator's checks.

@@ -90,7 +90,7 @@ fn log(event: &Event) {
         Event::NotTaken(address, why) => tracing::warn!(address, "the node at this address rejects this node's requests: {why}"),
         Event::EntranceSilent(address) => tracing::warn!(
             address,
-            "cannot join yet: a member that the invitation names does not answer; if it is behind NAT, run \
+            "cannot join yet: a member through which this node enters does not answer; if it is behind NAT, run \
              `gossip-cdn member introduce URL` there, with the URL of this node"
         ),
         Event::ForeignCaller(address) => tracing::error!(

@@ -266,6 +266,12 @@ impl Handle {
         Ok(result)
     }
 
+    /// Contacts the member with that claim, which a listed peer has shown. Fails if the claim does not hold.
+    pub async fn meet(&self, claim: Member) -> Result<Result<Member, CallError>, Stopped> {
+        let Reply::Introduce(result) = self.command(Command::Meet(Box::new(claim))).await? else { return Err(Stopped) };
+        Ok(result)
+    }
+
     /// Issues, revokes or charges an access key.
     pub async fn change_ledger(&self, change: LedgerChange) -> Result<Result<(), LedgerError>, Stopped> {
         let Reply::Ledger(result) = self.command(Command::Ledger(change)).await? else { return Err(Stopped) };
@@ -320,9 +326,10 @@ impl Handle {
     }
 
     /// The node that has connected with that key, if it is a member and belongs to this node's owner.
-    pub(crate) async fn own_caller(&self, key: NodeId) -> Result<Option<Target>, Stopped> {
+    pub(crate) async fn own_caller(&self, key: NodeId, for_secrets: bool) -> Result<Option<Target>, Stopped> {
         self.look(move |node, _| {
             let id = node.member_with(key).ok().filter(|id| node.membership().is_own(*id))?;
+            let id = Some(id).filter(|id| !for_secrets || node.membership().shares_secrets(*id))?;
             node.membership().target(id)
         })
         .await

@@ -40,21 +40,14 @@ pub(super) fn other_owner(detail: &'static str) -> Problem {
     Problem::new(StatusCode::FORBIDDEN, "other-owner", detail)
 }
 
-/// A new node asks for an invitation, but this node has no root key.
-pub(super) fn no_root_key() -> Problem {
-    let detail = "That node has no root key. Restart it with the same root key, or join with an invitation from `gossip-cdn invite`.";
-    Problem::new(StatusCode::FORBIDDEN, "not-admitted", detail)
+/// A node of an open network is greeted.
+pub(super) fn open_network() -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, "not-admitted", "That node belongs to an open network, and has no network secret.")
 }
 
-/// A new node has not proved that it has the root key.
-pub(super) fn wrong_root_key() -> Problem {
-    Problem::new(StatusCode::FORBIDDEN, "not-admitted", "The root key is wrong.")
-}
-
-/// Too many attempts to join with the root key have failed.
-pub(super) fn too_many_attempts() -> Problem {
-    Problem::new(StatusCode::TOO_MANY_REQUESTS, "busy", "Too many attempts to join have failed. Try again in a minute.")
-        .header("Retry-After", 60)
+/// A greeting comes from a node that has neither this network's secret nor an admission by it.
+pub(super) fn other_secret() -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, "not-admitted", "That node has another network secret. Run `gossip-cdn secret` on its machine.")
 }
 
 /// A peer's message whose media type is not JSON.

@@ -257,8 +257,9 @@ where
 async fn fetch_large(route: &Route, store: &Store, mut throttle: Throttle, missing: &Missing) -> Result<(), FetchError> {
     let (begun, Missing { hash, size, .. }) = (store.clone(), missing.clone());
     // This blocks while it reads what an earlier run left of the payload.
-    let incoming = spawn_blocking(move || begun.incoming(hash, size));
-    let mut incoming = incoming.await.map_err(|_| FetchError::Local)?.map_err(|fault| local(missing, &fault))?;
+    let incoming = spawn_blocking(move || (!begun.adopt(hash)).then(|| begun.incoming(hash, size)));
+    let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else { return Ok(()) };
+    let mut incoming = incoming.map_err(|fault| local(missing, &fault))?;
     incoming.comes_from(route.holder.id);
     loop {
         tokio::select! {

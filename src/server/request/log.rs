@@ -70,7 +70,7 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
         let suppressed = (suppressed > 0).then_some(suppressed);
         log!(AUDIT, Level::INFO, suppressed, "refused");
     } else if details.action == Some(Action::OwnerKey) && status < 400 {
-        log!(AUDIT, Level::WARN, "the owner key or a backup was downloaded; whoever has the owner key controls the network");
+        log!(AUDIT, Level::WARN, "the network secret or a backup was downloaded; whoever has the secret controls the network");
     } else if details.action.is_some() {
         log!(AUDIT, Level::INFO, subject, change = details.change.as_deref(), "administrative action");
     }

@@ -1,5 +1,4 @@
-//! Controls who belongs to a closed network: creates invitations, expels nodes and guests (invited owners), and backs up
-//! the owner key.
+//! Controls who belongs to a closed network: creates invitations, and expels nodes and guests (invited owners).
 //!
 //! All of this works only on a node that has its owner's key.
 
@@ -10,7 +9,7 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
 use gossip_cdn_protocol::model::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
-use gossip_cdn_schema::members::{InvitationResponse, KeyBackup};
+use gossip_cdn_schema::members::InvitationResponse;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::members::{of_removal, unknown_member};
@@ -87,35 +86,20 @@ impl Service {
         Ok(())
     }
 
-    /// The secret key of this node's owner, with the addresses at which a node can join with it.
-    pub async fn export_owner_key(&self) -> Result<KeyBackup, Error> {
-        let key = self.owner_key()?;
-        // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
-        let entrances = entrances(self.claims().await?.iter());
-        Ok(KeyBackup { key: key.backup(entrances).to_string() })
-    }
-
-    /// Records durably that the operator has saved the exported key.
-    pub async fn confirm_owner_key_export(&self) -> Result<(), Error> {
-        self.owner_key()?;
-        Ok(self.store.record_key_export(self.now()).await?)
-    }
-
     async fn expel(&self, key: &OwnerKey, member: &Member, scope: Scope) -> Result<(), Error> {
         self.driver.expel(member.id, key.expel(member, scope)).await?.map_err(|error| of_removal(error, member.id))?;
         Ok(())
     }
 
-    fn owner_key(&self) -> Result<OwnerKey, Error> {
+    pub(super) fn owner_key(&self) -> Result<OwnerKey, Error> {
         self.require_locked()?;
-        let why = "This node does not have its owner's key. Use the node that created the network, a guest's first node, or a node \
-                   that joined with the output of `gossip-cdn key backup`.";
+        let why = "This node was invited, and does not have the network secret. Use a node that has it.";
         let key = self.store.identity().node_credentials.and_then(|credentials| credentials.owner_key());
         key.ok_or_else(|| Error::Conflict("no-owner-key", why.to_owned()))
     }
 
     /// The claims of all members, that of this node first.
-    async fn claims(&self) -> Result<Vec<Member>, Error> {
+    pub(super) async fn claims(&self) -> Result<Vec<Member>, Error> {
         Ok(self.driver.members().await?.into_iter().map(|view| view.member).collect())
     }
 }
@@ -128,7 +112,12 @@ fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, Error
             "A guest name must start with a letter, have at most {MAX_NAME} lowercase letters, digits and hyphens, and not be `founder`."
         ));
     }
-    if members.iter().any(|member| is_of(member, name) && !member.is_expelled()) {
+    let mut nodes = members.iter().filter(|member| is_of(member, name) && !member.is_expelled()).peekable();
+    if let Some(guest) = nodes.peek().and_then(|member| member.charter()).map(|charter| charter.guest.clone()) {
+        // After a change of the secret, a guest needs a new invitation under its old number.
+        if nodes.all(|member| member.authority() != members.first().and_then(Member::authority)) {
+            return Ok(guest);
+        }
         return bad(format!("The guest {name} already exists. To add nodes, the guest must create an invitation on its first node."));
     }
     loop {
@@ -155,7 +144,7 @@ fn entrances<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<Entrance> {
 fn entrances_for_newcomers(members: &[Member]) -> Vec<Entrance> {
     let Some(me) = members.first() else { return Vec::new() };
     // A newcomer believes the first list of members that it gets, so it must get it from a node that it will trust.
-    let is_trusted = |member: &Member| [me.owner(), OwnerId::FOUNDER].contains(&member.owner());
+    let is_trusted = |member: &Member| [me.owner(), OwnerId::FOUNDER].contains(&member.owner()) && member.authority() == me.authority();
     // They may all be hidden, so it also needs the guests that relay for this node.
     let is_relay = |member: &Member| me.relays().contains(&member.id);
     entrances(members.iter().filter(|member| is_trusted(member) || is_relay(member)))

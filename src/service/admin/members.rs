@@ -6,7 +6,7 @@ use gossip_cdn_protocol::io::{CallError, ForgetError, MemberView};
 use gossip_cdn_protocol::model::admission;
 use gossip_cdn_protocol::model::layout::LayoutChange;
 use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_protocol::{MemberState, NodeId};
+use gossip_cdn_protocol::{Member, MemberState, NodeId};
 use gossip_cdn_schema::members::MemberResponse;
 use gossip_cdn_schema::time::rfc3339;
 
@@ -54,20 +54,17 @@ impl Service {
         }
     }
 
-    /// Removes a member that is dead or has left. Refuses if no other member has the owner key, unless the operator gives
-    /// that key up.
-    pub async fn forget(&self, id: NodeId, gives_up_owner_key: bool) -> Result<(), Error> {
-        if !gives_up_owner_key {
-            self.check_forget_keeps_owner_key(id).await?;
-        }
+    /// Removes a member that is dead or has left.
+    pub async fn forget(&self, id: NodeId) -> Result<(), Error> {
         self.driver.forget(id).await?.map_err(|error| of_removal(error, id))?;
         Ok(())
     }
 
-    /// Changes the replication settings of the network, or drains this node. Refuses a drain that would lose the owner key.
+    /// Changes the replication settings of the network, or drains this node. Refuses a drain that would lose the
+    /// secret.
     pub async fn change_layout(&self, change: LayoutChange) -> Result<(), Error> {
         if matches!(change, LayoutChange::Drain(true)) {
-            self.check_drain_keeps_owner_key().await?;
+            self.check_drain_keeps_secret().await?;
         }
         Ok(self.driver.change_layout(change).await?)
     }
@@ -77,6 +74,9 @@ impl Service {
         let voters = self.driver.status().await?.log.epoch.voters;
         let placement = self.driver.placement().await?;
         let overbooked = admission::overbooked(views.iter().map(|view| &view.member));
+        let authority = self.store.identity().node_credentials.map(|credentials| credentials.admission.authority);
+        let is_replaced =
+            |member: &Member| views.iter().any(|view| view.member.state != MemberState::Forgotten && view.member.has_place_of(member));
         let now = self.now();
         let describe = |MemberView { member, is_self, last_heard }: &MemberView| MemberResponse {
             id: member.id.to_string(),
@@ -86,6 +86,9 @@ impl Service {
             owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
             overbooked: overbooked.contains(&member.id),
             has_owner_key: member.has_owner_key(),
+            given_name: member.name().map(str::to_owned),
+            replaced: member.state == MemberState::Forgotten && !member.is_expelled() && is_replaced(member),
+            outdated: member.authority() != authority,
             state: member.into(),
             incarnation: member.incarnation,
             zone: placement.zone_of(member.id).map(str::to_owned),

@@ -178,9 +178,11 @@ fn standing(service: &Service, status: &Status) -> Standing {
         refused: status.refused.clone().map(RefusalReason),
         refusals: status.refusals.iter().map(|(address, why)| (address.clone(), RefusalReason(why.clone()))).collect(),
         foreign_callers: status.foreign_callers.clone(),
+        network: credentials.as_ref().map(|credentials| credentials.network.id.to_string()),
+        has_old_secret: credentials.as_ref().is_some_and(|credentials| credentials.former.is_some()),
+        founds_if_empty: service.settings.founds_if_empty,
+        set_aside: service.store.set_aside().iter().map(|folder| folder.display().to_string()).collect(),
         entrances: credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address).collect(),
-        // A node whose store fails must still report its status.
-        owner_key_exported: service.store.key_export().ok().flatten().map(rfc3339),
     }
 }
 

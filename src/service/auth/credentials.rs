@@ -162,6 +162,7 @@ impl Service {
     /// A key from the ledger, and whether it is valid now.
     async fn issued_key(&self, id: KeyId) -> Result<Result<(IssuedKey, Result<(), Invalid>), Invalid>, Error> {
         self.settings.unconfirmed.check()?;
+        self.settings.unfilled.check()?;
         let mut pauses = PAUSES.into_iter();
         loop {
             let found = self

@@ -68,14 +68,16 @@ impl Denial {
             Self::Key(Invalid::Revoked) => unauthenticated("key-revoked", "This key was revoked. Ask for a new one."),
             Self::Key(Invalid::Exposed) => unauthenticated(
                 "key-exposed",
-                "This key is no longer valid, because a node that knew its secret was expelled. Ask for a new one.",
+                "This key is no longer valid, because a node that knew its secret was expelled or the network secret was \
+                 replaced. Ask for a new one.",
             ),
             Self::Link(Invalid::Unknown) => {
                 forbidden("link", "This link is not valid. Check that you have copied all of it, or ask its sender for a new one.")
             }
-            Self::Link(Invalid::Foreign) => {
-                forbidden("link-foreign", "This link was created for another server. Ask its sender for a new one.")
-            }
+            Self::Link(Invalid::Foreign) => forbidden(
+                "link-foreign",
+                "This link was created for another server, or before its secret was replaced. Ask its sender for a new one.",
+            ),
             Self::Link(Invalid::Expired(at)) => {
                 forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
             }

@@ -37,6 +37,7 @@ impl Service {
             ));
         }
         let (id, secret) = (clock::random_bytes().map_err(Error::internal)?, clock::entropy().map_err(Error::internal)?);
+        let (owner_key, expulsions) = self.key_generation().await?;
         let key = IssuedKey {
             id: KeyId(u64::from_be_bytes(id) & !LINK_BIT),
             secret: Secret::new(format!("{:.SECRET_LENGTH$}", ContentHash(secret).to_string())),
@@ -45,7 +46,8 @@ impl Service {
             until: seconds.map_or(Ok(NEVER), |seconds| self.expiry(seconds))?,
             bytes,
             issuer: self.id(),
-            expulsions: self.driver.look(|node, _| node.expulsions()).await?,
+            expulsions,
+            owner_key,
         };
         self.driver.change_ledger(LedgerChange::Issue(Box::new(key.clone()))).await??;
         Ok(key)

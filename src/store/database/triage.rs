@@ -13,6 +13,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use gossip_cdn_protocol::model::item::ItemHasher;
 use parking_lot::Mutex;
@@ -87,6 +88,37 @@ impl Database {
     }
 }
 
+/// Counts the reads of leaves that fail their checksums, and lets the reader go on.
+#[derive(Debug, Default)]
+pub(crate) struct MismatchCounter(AtomicU64);
+
+impl Observer for MismatchCounter {
+    fn on_corrected(&self) {}
+
+    fn on_mismatch(&self, block: u64, page: &[u8]) -> io::Result<()> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Mismatches::default().on_mismatch(block, page)
+    }
+}
+
+impl MismatchCounter {
+    pub(crate) fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Opens a damaged database without changing its files.
+    pub(crate) fn open(self: &Arc<Self>, path: &Path) -> Result<redb::Database, Error> {
+        open_observed(path, Arc::<Self>::clone(self))
+    }
+}
+
+fn open_observed(path: &Path, observer: Arc<dyn Observer>) -> Result<redb::Database, Error> {
+    let data = Overlay::of(File::open(path)?)?;
+    let sums = Overlay::of(File::open(sums_path(path))?)?;
+    // Without a cache, every access to a block is observed.
+    Ok(Builder::new().set_cache_size(0).create_with_backend(Checked::new(data, sums, observer)?)?)
+}
+
 /// Whether all pages match the checksums that redb keeps in their parents. Ours are ignored, because an outdated one
 /// could pass an intact page off as one with a flipped bit.
 fn is_tree_intact(path: &Path) -> Result<bool, Error> {
@@ -97,11 +129,7 @@ fn is_tree_intact(path: &Path) -> Result<bool, Error> {
 /// Returns the damaged blocks, if all their rows are checked by other means. It changes no file.
 fn check_tables(path: &Path, hasher: &ItemHasher) -> Result<BTreeSet<u64>, Error> {
     let mismatches = Arc::<Mismatches>::default();
-    let data = Overlay::of(File::open(path)?)?;
-    let sums = Overlay::of(File::open(sums_path(path))?)?;
-    let file = Checked::new(data, sums, Arc::<Mismatches>::clone(&mismatches))?;
-    // Without a cache, every access to a block is observed.
-    let database = Builder::new().set_cache_size(0).create_with_backend(file)?;
+    let database = open_observed(path, Arc::<Mismatches>::clone(&mismatches))?;
     let view = Memtables::default().view(|| Ok(database.begin_read()?))?;
     tables::visit(&view, &SELF_CHECKING, &mut |_, _, _| Ok(()))?;
     if !mismatches.is_empty() {

@@ -86,7 +86,7 @@ fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
 }
 
 /// Reads a file. If its bytes match its name, writes its tree and stores its row. Blocks.
-fn restore(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
+pub(crate) fn restore(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
     let _pin = Pin::new(shared, hash);
     shared.pins.wait_until_spared(hash);
     let (file, outboard) = (File::open(shared.folder.payload(hash))?, shared.folder.temporary()?);

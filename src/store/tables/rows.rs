@@ -97,9 +97,7 @@ fn shares(count: u8) -> impl Iterator<Item = RangeInclusive<u8>> {
 
 /// Checks the rows of some partitions.
 pub(crate) fn check_share(view: &View, hasher: &ItemHasher, partitions: RangeInclusive<u8>) -> Result<Checked, Error> {
-    let end = |hash, blob| tables::key_bytes(RecordKey { hash, blob: BlobId(blob) });
-    let first = end(KeyHash::first_of(*partitions.start()), Uuid::nil());
-    let last = end(KeyHash::last_of(*partitions.end()), Uuid::max());
+    let (first, last) = bounds(&partitions);
     let mut checked = Checked::new(hasher);
     for row in view.range(tables::RECORDS, &first..=&last)? {
         let (key, value) = row?;
@@ -111,6 +109,23 @@ pub(crate) fn check_share(view: &View, hasher: &ItemHasher, partitions: RangeInc
         }
     }
     Ok(checked)
+}
+
+/// The records of one partition whose rows are intact.
+pub(crate) fn intact_records(view: &View, hasher: &ItemHasher, partition: u8) -> Result<Vec<(RecordKey, Record)>, Error> {
+    let mut records = Vec::new();
+    let (first, last) = bounds(&(partition..=partition));
+    for row in view.range(tables::RECORDS, &first..=&last)? {
+        let (key, value) = row?;
+        records.extend(intact(hasher, key.value(), value.value()).map(|record| (tables::key_of(key.value()), record)));
+    }
+    Ok(records)
+}
+
+/// The first and the last key that these partitions can have.
+fn bounds(partitions: &RangeInclusive<u8>) -> (KeyBytes, KeyBytes) {
+    let end = |hash, blob| tables::key_bytes(RecordKey { hash, blob: BlobId(blob) });
+    (end(KeyHash::first_of(*partitions.start()), Uuid::nil()), end(KeyHash::last_of(*partitions.end()), Uuid::max()))
 }
 
 /// The part of a row that peers compare.

@@ -24,7 +24,7 @@ use super::queue::{Request, answer};
 use crate::database::health::Degraded;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
-use crate::{Identity, Shared, opening, reserve, store_error, tables, unless_damaged};
+use crate::{Identity, Shared, opening, reserve, store_error, unless_damaged};
 
 /// Writes the journal, and moves its rows into the tables.
 pub(crate) struct Committer {
@@ -42,17 +42,17 @@ impl Committer {
     }
 
     /// Makes the first commit of a generation, with the identity of this node. No record claims the payloads in
-    /// `released`. `contacts` are addresses of nodes that it has to meet.
+    /// `released`. `rows` replace those of the same name in the table of metadata.
     pub(crate) fn begin_generation(
         &mut self,
         identity: Identity,
         released: BTreeSet<ContentHash>,
-        contacts: Option<Vec<String>>,
+        rows: Vec<(&str, Vec<u8>)>,
     ) -> Result<(), Error> {
         let mut changes = self.begin(released)?;
         changes.identify(identity.clone())?;
-        if let Some(contacts) = contacts {
-            changes.note(tables::CONTACTS, &tables::to_json(&[], &contacts)?);
+        for (name, value) in rows {
+            changes.note(name, &value);
         }
         let (outcome, rows) = changes.finish()?;
         self.log(&rows, &outcome)?;
@@ -104,7 +104,7 @@ impl Committer {
         self.journal = opening::reopen(&self.shared)?;
         unless_damaged(|| {
             let identity = opening::identity_again(&self.shared)?;
-            self.begin_generation(identity, BTreeSet::new(), None)?;
+            self.begin_generation(identity, BTreeSet::new(), Vec::new())?;
             opening::keep_pinned(&self.shared)
         })
     }

@@ -1,5 +1,6 @@
 //! Starts locked nodes, and sends requests with an access key. Every key here is a string of the form `ID:SECRET`.
 
+use crate::peers::Peers;
 use crate::{Answer, Node, Start, send};
 
 /// The root key of [`Node::locked`].
@@ -27,6 +28,24 @@ impl Node {
         let knows = |node: &Self, other: &Self| node.read("/members").text().contains(other.id());
         crate::eventually("the two nodes have met", || knows(self, &member) && knows(&member, self));
         member
+    }
+
+    /// The network secret that this node has.
+    pub fn secret(&self) -> String {
+        self.as_admin("POST", "/-/secret").json()["secret"].as_str().unwrap().to_owned()
+    }
+
+    /// The environment of a node that has this node's secret and the root key [`ROOT`], and finds the network at
+    /// `peer`.
+    pub fn variables_with_peer(&self, peer: &Self) -> Vec<(String, String)> {
+        Peers { addresses: vec![peer.server.authority().to_owned()], secret: self.secret() }.variables()
+    }
+
+    /// Starts a node with this node's secret, and waits until it has joined.
+    pub fn add_peer(&self) -> Self {
+        let peer = Self::start_with(Start { variables: self.variables_with_peer(self), ..Start::default() });
+        crate::eventually("the peer has joined", || peer.get("/readyz").status == 200 && self.read("/members").text().contains(peer.id()));
+        peer
     }
 
     /// An invitation for one node of this node's owner.

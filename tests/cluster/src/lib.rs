@@ -13,6 +13,7 @@
 pub mod interruption;
 mod keys;
 pub mod overtime;
+pub mod peers;
 pub mod voice;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -220,6 +221,18 @@ impl Node {
     pub fn restart_with_variables(&mut self, variables: Vec<(String, String)>) {
         self.start.variables = variables;
         self.restart();
+    }
+
+    /// The same, and without its flags.
+    pub fn restart_as_peer(&mut self, variables: Vec<(String, String)>) {
+        self.start.flags.clear();
+        self.restart_with_variables(variables);
+    }
+
+    /// Kills it, and removes its folder.
+    pub fn lose_disk(&mut self) {
+        self.server.kill();
+        std::fs::remove_dir_all(&self.data).unwrap();
     }
 
     /// Declares its folder a restored copy, after it has ended.

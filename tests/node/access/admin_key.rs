@@ -15,18 +15,18 @@ use crate::commands::cli::{at, run, run_with};
 use crate::commands::middleman::{Hold, Middleman};
 
 #[test]
-fn a_local_client_needs_a_key_and_only_the_admin_key_gets_the_owner_key() {
+fn a_local_client_needs_a_key_and_only_the_admin_key_gets_the_network_secret() {
     let node = Node::locked_with(&["--public-url", "https://files.example.org"]);
     let expel = format!("/members/{GUID}/expel");
-    for path in ["/key/backup", "/-/keys", "/invitations", "/owners/ada/expel", &expel, "/-/placement?copies=1"] {
+    for path in ["/-/secret", "/-/keys", "/invitations", "/owners/ada/expel", &expel, "/-/placement?copies=1"] {
         node.post_with(path, &[], b"").problem(401);
     }
     for key in [ROOT, &node.issue(&["admin"])] {
-        let refused = run_with(at(&node), &[("GOSSIP_CDN_KEY", key)], &["key", "backup"]).expect(1);
+        let refused = run_with(at(&node), &[("GOSSIP_CDN_KEY", key)], &["secret"]).expect(1);
         assert!(refused.said.contains("Only the admin key") && refused.text().is_empty(), "{refused:?}");
     }
     for url in [at(&node), &at(&node).replace("127.0.0.1", "localhost")] {
-        assert_eq!(run(url, &["key", "backup"]).expect(0).lines().len(), 1);
+        assert!(run(url, &["secret"]).expect(0).text().contains(&node.secret()));
     }
     assert!(run(at(&node), &["invite"]).expect(0).text().contains("--join"));
 
@@ -48,11 +48,11 @@ fn the_key_outlasts_a_restart_unless_others_could_read_it_or_the_tls_key_is_new(
     node.server.kill();
     node.restart();
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    node.ask(&first, "POST", "/key/backup").problem(401);
+    node.ask(&first, "POST", "/-/secret").problem(401);
 
     node.server.kill();
     node.restart_with(&["--new-key"]);
-    run(at(&node), &["key", "backup"]).expect(0);
+    run(at(&node), &["secret"]).expect(0);
 }
 
 #[test]

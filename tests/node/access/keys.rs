@@ -208,7 +208,7 @@ fn nothing_of_one_owner_holds_at_the_node_of_another() {
 pub(super) fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
     let invitation = super::closed::invitation_in(&run(node, &[&["invite"], flags].concat())).parse().unwrap();
     let key = [seed; 32].into();
-    Credentials { node: Enrolment::Invited(invitation).node_credentials(&key), key }
+    Credentials { node: Enrolment::Invited(invitation).node_credentials(&key).unwrap(), key, name: None }
 }
 
 /// Shows the claim of a played node. Returns the base URL by which it calls.

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
+use gossip_cdn_cluster::peers::new_secret;
 use gossip_cdn_cluster::{Node, ROOT, Server, Start, bootstrap_command, eventually, node_command, refusal, root_key_variables, send};
 
 pub(crate) const AWS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "admin"), ("AWS_SECRET_ACCESS_KEY", "password123")];
@@ -70,8 +71,8 @@ fn a_root_key_is_refused_with_the_folder_of_an_open_network_until_the_operator_c
     let mut node = Node::alone();
     let blob = node.upload("a.txt", b"from the open network");
     node.server.terminate();
-    for flags in [&[][..], &["--join", "http://127.0.0.1:1"]] {
-        let error = refusal(&mut with_root_key(ROOT, &node.data, flags));
+    for secret in [String::new(), new_secret()] {
+        let error = refusal(with_root_key(ROOT, &node.data, &[]).env("GOSSIP_CDN_SECRET", secret));
         assert!(["GOSSIP_CDN_ROOT_KEY", "open network", "--closed"].iter().all(|part| error.contains(part)), "{error}");
     }
     node.restart();

@@ -71,8 +71,8 @@ fn the_log_names_the_client_and_its_key_but_no_secret() {
     node.ask(&key, "DELETE", &format!("/%73hares/{token}"));
     logged(json!({"target": "audit", "method": "DELETE", "path": "/shares/TOKEN", "status": 204}));
 
-    node.as_admin("POST", "/key/backup");
-    logged(json!({"target": "audit", "level": "WARN", "key": key_id(&admin), "path": "/key/backup"}));
+    node.as_admin("POST", "/-/secret");
+    logged(json!({"target": "audit", "level": "WARN", "key": key_id(&admin), "path": "/-/secret"}));
     let text = std::fs::read_to_string(log.path()).unwrap();
     for secret in
         [key.as_str(), admin.as_str(), ROOT].map(|key| key.split_once(':').unwrap().1).into_iter().chain([token, "a-wrong-secret"])

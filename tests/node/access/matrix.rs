@@ -85,8 +85,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("POST /invitations", "", Only("admin-key")),
     ("POST /members/{id}/expel", "", Only("admin-key")),
     ("POST /owners/{name}/expel", "/owners/ada/expel", Only("admin-key")),
-    ("POST /key/backup", "", Only("admin-key")),
-    ("POST /key/backup/confirm", "", Only("admin-key")),
+    ("POST /-/secret", "", Only("admin-key")),
     ("POST /-/backup", "", Only("admin-key")),
     ("GET /-/buckets", "", AnyKey),
     ("GET /-/buckets/{bucket}", "/-/buckets/app", AdminsAnd("read read:app admin:app")),
@@ -342,7 +341,7 @@ fn every_route_admits_exactly_the_clients_in_its_row() {
     wrong.extend(matrix.check("HEAD", "/status", AdminsAnd("read"), &PRIVATE));
     wrong.extend(matrix.check("OPTIONS", "/status", Anybody, &PRIVATE));
     // Only nodes may call the peer routes. They authenticate with their TLS keys.
-    for name in Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", "echo", "enrol", "enrol-proof"]) {
+    for name in Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", "echo", "greeting"]) {
         let statuses = ["", ROOT].map(|key| matrix.node.ask(key, "POST", &format!("/gossip/{name}")).status);
         assert_eq!(statuses, [403; 2], "/gossip/{name}");
     }

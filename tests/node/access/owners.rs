@@ -1,6 +1,6 @@
 //! Tests closed networks with several owners (tenants), including key replacement and recovery from a backup.
 
-use gossip_cdn_cluster::{Node, alive, eventually};
+use gossip_cdn_cluster::{Node, Start, alive, eventually};
 
 use crate::access::closed::{join, run, states};
 
@@ -55,14 +55,14 @@ fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
 }
 
 #[test]
-fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_the_backup_of_its_key() {
+fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_the_secret() {
     let founder = Node::start(&["--closed"]);
     let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     let blob = founder.upload("a.txt", b"precious");
     eventually("the guest has a copy", || ada.read(&blob).body == b"precious");
-    let (key, lost) = (run(&founder, &["key", "backup"]), founder.id().to_owned());
+    let (variables, lost) = (founder.variables_with_peer(&ada), founder.id().to_owned());
     drop(founder);
-    let again = Node::start(&["--join", key.trim()]);
+    let again = Node::start_with(Start { variables, ..Start::default() });
     eventually("the blob is back", || again.read(&blob).body == b"precious");
     run(&again, &["expel", &lost, "--yes"]);
     eventually("the guest knows", || states(&ada) == ["alive", "alive", "expelled"]);

@@ -1,4 +1,4 @@
-//! Tests the root key in a node's environment, and that only the admin key gets the owner key.
+//! Tests the root key in a node's environment, and that only the admin key gets the network secret.
 
 use gossip_cdn_cluster::{Node, ROOT, Start, eventually, key_id, root_key_variables, send};
 
@@ -48,7 +48,7 @@ fn an_issued_key_in_the_environment_of_a_node_keeps_its_limits_and_its_revocatio
 }
 
 #[test]
-fn nothing_that_another_node_knows_gets_the_owner_key() {
+fn nothing_that_another_node_knows_gets_the_network_secret() {
     let founder = Node::locked();
     let mut stolen = founder.add_member(&[]);
     stolen.server.kill();
@@ -56,13 +56,13 @@ fn nothing_that_another_node_knows_gets_the_owner_key() {
     for key in [&founder, &stolen].map(|node| node.issue(&["admin"])) {
         eventually("both nodes know the key", || [&founder, &stolen].iter().all(|node| node.read("/-/keys").text().contains(key_id(&key))));
         assert_eq!([&founder, &stolen].map(|node| node.ask(&key, "PUT", "/a.txt").status), [201; 2]);
-        assert!(founder.ask(&key, "POST", "/key/backup").problem(403).contains("admin key"));
+        assert!(founder.ask(&key, "POST", "/-/secret").problem(403).contains("admin key"));
         for path in ["/invitations".to_owned(), format!("/members/{}/expel", stolen.id())] {
             assert!(founder.ask(&key, "POST", &path).problem(403).contains("admin key"));
         }
     }
-    assert!(founder.ask(ROOT, "POST", "/key/backup").problem(403).contains("admin key"));
-    founder.ask(&stolen.admin_key(), "POST", "/key/backup").problem(401);
-    stolen.as_admin("POST", "/key/backup").problem(409);
-    assert_eq!([founder.ask(ROOT, "POST", "/invitations").status, founder.as_admin("POST", "/key/backup").status], [403, 200]);
+    assert!(founder.ask(ROOT, "POST", "/-/secret").problem(403).contains("admin key"));
+    founder.ask(&stolen.admin_key(), "POST", "/-/secret").problem(401);
+    stolen.as_admin("POST", "/-/secret").problem(409);
+    assert_eq!([founder.ask(ROOT, "POST", "/invitations").status, founder.as_admin("POST", "/-/secret").status], [403, 200]);
 }

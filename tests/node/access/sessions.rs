@@ -19,7 +19,7 @@ fn works(node: &Node, key: &str) -> bool {
 }
 
 #[test]
-fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_owner_key() {
+fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_network_secret() {
     let node = Node::locked();
     node.write("/app/a", b"a");
     for key in [ROOT.to_owned(), node.admin_key(), node.issue(&["read:app"])] {
@@ -27,7 +27,7 @@ fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_owner
         assert!(!session.contains(key.split_once(':').unwrap().1));
         assert_eq!(node.ask(&session, "GET", "/-/whoami").json(), node.ask(&key, "GET", "/-/whoami").json());
         assert_eq!(node.ask(&session, "GET", "/app/a?x-id=GetObject").text(), "a");
-        for path in ["/-/sessions", "/key/backup", "/-/backup"] {
+        for path in ["/-/sessions", "/-/secret", "/-/backup"] {
             node.ask(&session, "POST", path).problem(403);
         }
     }

@@ -167,7 +167,8 @@ fn a_locked_node_takes_uploads_deletes_and_members_only_with_the_exact_key() {
             assert!(answer.header("www-authenticate").starts_with("Bearer"), "{method} {path}");
         }
         send(method, &node.url(path), &[json], body).problem(401);
-        for shown in [&format!("Bearer {ROOT}"), &format!("bearer {ROOT}")] {
+        let key = if path == "/members" { node.admin_key() } else { ROOT.to_owned() };
+        for shown in [&format!("Bearer {key}"), &format!("bearer {key}")] {
             // A second delete finds a deleted blob.
             let answer = send(method, &node.url(path), &[json, ("authorization", shown)], body);
             assert!(matches!(answer.status, 200..=204 | 410), "{method} {path}: {}", answer.status);

@@ -3,13 +3,16 @@
 use std::fs::{self, File};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use gossip_cdn_cluster::peers::{Peers, await_whole, new_secret};
 use gossip_cdn_cluster::{Node, ROOT, Server, Start, eventually, node_command, root_key_variables, send};
 use serde_json::json;
 use tempfile::TempDir;
 
+use crate::access::closed::{self, invitation_in};
+use crate::access::theft::{roll, with_both};
 use crate::access::tls::{certify, curl};
 use crate::sites::folder::{Folder, admin};
 
@@ -77,8 +80,13 @@ impl Authority {
     /// Starts a locked node that asks this authority.
     fn member(&self, more: &[&str]) -> Node {
         let flags = [&["--acme", "--acme-directory", &self.directory], more].concat().into_iter().map(str::to_owned).collect();
-        let trusted = ("SSL_CERT_FILE".to_owned(), self.path("own.pem").display().to_string());
-        Node::start_with(Start { flags, variables: [root_key_variables(ROOT), vec![trusted]].concat(), ..Start::default() })
+        Node::start_with(Start { flags, variables: self.trusted_beside(root_key_variables(ROOT)), ..Start::default() })
+    }
+
+    /// These variables, and the one that makes a node trust this authority.
+    fn trusted_beside(&self, mut variables: Vec<(String, String)>) -> Vec<(String, String)> {
+        variables.push(("SSL_CERT_FILE".to_owned(), self.path("own.pem").display().to_string()));
+        variables
     }
 
     fn has_logged(&self, text: &str) -> bool {
@@ -218,7 +226,49 @@ fn a_node_that_pauses_after_failed_orders_gets_the_certificates_of_a_newcomer() 
     for pause in ["retrying in 15 s", "retrying in 60 s"] {
         eventually(pause, || names.iter().all(|name| authority.has_logged(&format!("{pause} name=\"{name}\""))));
     }
-    let newcomer = [authority.member(&[&flags[..], &["--join", &first.url]].concat())];
+    let printed = String::from_utf8(node_command().args(["invite", "--node", &first.url]).output().unwrap().stdout).unwrap();
+    let newcomer = [authority.member(&[&flags[..], &["--join", invitation_in(&printed)]].concat())];
     point_at(&newcomer);
     eventually("the first node has all certificates", || names.iter().all(|name| authority.shown_for(&first, name).is_some()));
+}
+
+/// The public key of the first certificate in curl's output.
+fn public_key(certificates: &str, folder: &Path) -> Vec<u8> {
+    fs::write(folder.join("shown.pem"), certificates).unwrap();
+    let output = Command::new("openssl").args(["x509", "-noout", "-pubkey", "-in"]).arg(folder.join("shown.pem")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    output.stdout
+}
+
+#[test]
+fn an_expulsion_and_a_new_secret_each_give_the_sites_new_tls_keys() {
+    let (authority, old) = (Authority::start(90 * 24 * 3600), Peers::of(3));
+    let flags = ["--tls-name", NAME, "--acme-directory", &authority.directory];
+    let start = |index| Node::start_with(Start { variables: authority.trusted_beside(old.variables()), ..old.settings(index, &flags) });
+    let mut nodes = Vec::from([0, 1, 2].map(start));
+    rotate(authority.checked)(&nodes);
+    await_whole(&nodes);
+    let mut known = Vec::new();
+    let mut await_new_key = |nodes: &[Node]| {
+        let mut keys = Vec::new();
+        eventually("all nodes show one new key", || {
+            keys = nodes
+                .iter()
+                .filter_map(|node| authority.shown(&node.server))
+                .map(|shown| public_key(&shown, authority.folder.path()))
+                .collect();
+            keys.len() == nodes.len() && keys.iter().all(|key| *key == keys[0] && !known.contains(key))
+        });
+        known.extend(keys);
+    };
+    await_new_key(&nodes);
+
+    let stolen = nodes[0].add_peer();
+    closed::run(&nodes[0], &["member", "expel", stolen.id(), "--yes"]);
+    await_new_key(&nodes);
+
+    let new = Peers { secret: new_secret(), ..old.clone() };
+    roll(&mut nodes, &authority.trusted_beside(with_both(&old, &new)));
+    roll(&mut nodes, &authority.trusted_beside(new.variables()));
+    await_new_key(&nodes);
 }

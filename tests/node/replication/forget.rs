@@ -56,7 +56,7 @@ fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
     assert!(code == Some(4) && said.contains("another node"), "{said}");
     let (code, said) = forget(node, &[UNKNOWN, &dead]);
     assert!(code == Some(3) && said.contains(UNKNOWN), "{said}");
-    assert_eq!(forget(node, &["nonsense"]).0, Some(2));
+    assert_eq!(forget(node, &["nonsense"]).0, Some(3), "no member has that name");
     node.delete(&format!("/members/{UNKNOWN}")).problem(404);
     node.delete("/members/nonsense").problem(400);
 }

@@ -155,7 +155,7 @@ fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_
 #[test]
 fn all_three_nodes_are_restored_and_one_recovery_brings_the_network_back() {
     let (founder, folder) = (Node::locked(), TempDir::new().unwrap());
-    let [second, third] = [(); 2].map(|()| Node::with_root_key(ROOT, &["--join", &founder.server.url]));
+    let [second, third] = [(); 2].map(|()| founder.add_peer());
     let mut nodes = [founder, second, third];
     await_voters(&nodes.each_ref(), 3);
     let (mut promises, old_ids) = (Promises::of(&nodes.each_ref()), nodes.each_ref().map(|node| node.id().to_owned()));
@@ -197,23 +197,21 @@ fn a_node_that_was_alone_at_its_backup_joins_its_grown_network_even_after_a_writ
 }
 
 #[test]
-fn a_founder_that_was_alone_at_its_backup_rejoins_by_url_and_accepts_no_revoked_key_meanwhile() {
+fn a_founder_that_was_alone_at_its_backup_rejoins_at_a_peer_and_accepts_no_revoked_key_meanwhile() {
     let (mut founder, folder) = (Node::locked(), TempDir::new().unwrap());
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
     let key = founder.issue(&["read", "write"]);
     assert_eq!(founder.write("/app/before", b"before").status, 201);
     back_up(&founder, &backup, &[]).expect(0);
-    let members = [(); 2].map(|()| Node::with_root_key(ROOT, &["--join", &founder.url("")]));
+    let members = [(); 2].map(|()| founder.add_peer());
     await_voters(&[&founder, &members[0], &members[1]], 3);
     founder.revoke(&key);
     eventually("all know the revocation", || members.iter().all(|member| member.ask(&key, "GET", "/app/before").status == 401));
+    let variables = founder.variables_with_peer(&members[0]);
     founder.server.kill();
 
-    assert!(restore(&backup, &data).expect(0).said.contains("--join"));
-    let restored = Node::start_as(
-        &data,
-        Start { variables: root_key_variables(ROOT), flags: vec!["--join".into(), members[0].url("")], ..Start::default() },
-    );
+    assert!(restore(&backup, &data).expect(0).said.contains("--peers"));
+    let restored = Node::start_as(&data, Start { variables, ..Start::default() });
     eventually("it has caught up", || {
         let status = restored.ask(&key, "GET", "/app/before").status;
         assert_ne!(status, 200, "a revoked key works");

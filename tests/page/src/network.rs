@@ -1,6 +1,6 @@
 //! Tests the network map and the member table, which show whether each member is alive, suspect or dead.
 
-use gossip_cdn_cluster::{Network, Node, ROOT, Start, bootstrap, eventually, noise};
+use gossip_cdn_cluster::{Network, Node, Start, bootstrap, eventually, noise};
 
 use crate::browser::Browser;
 use crate::keys::sign_in;

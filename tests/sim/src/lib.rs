@@ -15,8 +15,8 @@
 //! 4. A run in which too few faults or writes occurred proves nothing, so it counts as a failure.
 //!
 //! See [`world`] for how a network runs, [`story`] for scenarios with transcripts, [`report`] for running many seeds,
-//! [`traps`] for scenarios that catch rare bugs, [`hostile`] for fuzzing, [`purges`] for the HTTP cache, and
-//! [`releases`] for sites.
+//! [`traps`] for scenarios that catch rare bugs, [`hostile`] for fuzzing, and [`models`] for the rules that
+//! run outside the core.
 
 mod checker;
 mod chronicle;
@@ -33,9 +33,8 @@ pub mod faults;
 pub mod figures;
 pub mod hostile;
 pub mod meter;
+pub mod models;
 pub mod plant;
-pub mod purges;
-pub mod releases;
 pub mod report;
 pub mod story;
 pub mod transcript;

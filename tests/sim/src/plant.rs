@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use gossip_cdn_protocol::planted::{self, Bug};
 
-use crate::purges;
+use crate::models::{foundings, purges};
 use crate::report::{Outcome, swarm};
 use crate::traps::TRAPS;
 use crate::world::Settings;
@@ -145,6 +145,9 @@ impl Plant {
         let is_among = |bugs: &[Bug]| self.of_core().is_some_and(|bug| bugs.contains(&bug));
         if is_among(&purges::BUGS) {
             return (1..=ENOUGH).find_map(|seed| Some((seed, purges::simulate(seed, self.of_core()).err()?)));
+        }
+        if is_among(&foundings::BUGS) {
+            return (1..=ENOUGH).find_map(|seed| Some((seed, foundings::simulate(seed, self.of_core()).err()?)));
         }
         let usual = if is_among(&IN_STRONG_BUCKETS) { Settings::of_strong() } else { Settings::default() };
         let usual = if is_among(&AMONG_LOCKS) { Settings::of_locks() } else { usual };

@@ -116,7 +116,9 @@ fn the_other_one_of_two_voters_goes_on_alone_when_one_is_expelled() {
 #[test]
 fn only_the_key_of_the_network_expels() {
     let mut world = closed(2);
-    let call = world.ask(0, expulsion(&world, &OwnerKey::of_founder([6; 32]), 1)).expect("the host runs");
+    let call = world
+        .ask(0, expulsion(&world, &OwnerKey::of_founder([6; 32], gossip_cdn_protocol::model::fixture::NETWORK), 1))
+        .expect("the host runs");
     world.run_for(seconds(2));
     assert!(matches!(world.reply(call), Some(Reply::Forget(Err(_)))));
     assert_eq!(live(&world, 0), [0, 1]);

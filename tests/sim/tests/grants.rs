@@ -19,8 +19,17 @@ fn change(world: &mut World, host: usize, change: LedgerChange) {
 /// Issues a key that says how many expulsions came before it.
 fn issue(world: &mut World, host: usize, expulsions: usize) -> KeyId {
     let (id, issuer, scope) = (KeyId(world.now()), world.id(host), KeyScope::parse(["write:photos"]).expect("a permission"));
-    let key =
-        IssuedKey { id, secret: Secret::new("secret"), name: String::new(), scope, until: NEVER, bytes: Some(100), issuer, expulsions };
+    let key = IssuedKey {
+        id,
+        secret: Secret::new("secret"),
+        name: String::new(),
+        scope,
+        until: NEVER,
+        bytes: Some(100),
+        issuer,
+        expulsions,
+        owner_key: World::founder().secret().network_key().fingerprint(),
+    };
     change(world, host, LedgerChange::Issue(Box::new(key)));
     id
 }

@@ -12,6 +12,7 @@ mod conditional;
 mod coordinator;
 mod figures;
 mod folders;
+mod foundings;
 mod grants;
 mod history;
 mod hostile;

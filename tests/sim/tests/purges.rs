@@ -1,6 +1,6 @@
 //! Tests the purges of the HTTP cache.
 
-use gossip_cdn_sim::purges::simulate;
+use gossip_cdn_sim::models::purges::simulate;
 
 #[cfg_attr(feature = "long", test)]
 fn no_client_gets_a_purged_response() {

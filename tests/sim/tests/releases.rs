@@ -1,6 +1,6 @@
 //! Tests the rule by which publishers delete the old files of a site.
 
-use gossip_cdn_sim::releases::{Rule, simulate};
+use gossip_cdn_sim::models::releases::{Rule, simulate};
 
 #[cfg_attr(feature = "long", test)]
 fn no_needed_file_is_deleted_and_each_rule_is_needed_for_that() {

@@ -56,6 +56,15 @@ impl Replica {
         2 * epoch.voters.iter().filter(|voter| **voter == self.me || network.is_live(**voter)).count() > epoch.voters.len()
     }
 
+    /// Whether the voters are about to change, because one of the `retired` nodes still votes, or because they need
+    /// this node to survive the loss of one. A node whose log is behind cannot know, and says yes.
+    pub fn awaits_new_voters(&self, mut retired: impl Iterator<Item = NodeId>, network: &dyn Network) -> bool {
+        let epoch = self.causal.epoch();
+        let is_needed = self.wants_vote && !epoch.voters.contains(&self.me) && self.reconfiguration.has_vacancy(epoch, true);
+        let will_change = is_needed || retired.any(|node| epoch.voters.contains(&node));
+        !self.is_synchronised() || will_change && self.sees_majority_of(epoch, network)
+    }
+
     /// Called when this node is about to stop. If the number of voters is even, it gives up its vote: any majority
     /// without it is also a majority of the others alone, and of two voters the other one can go on. If the number is
     /// odd, it keeps its vote: without it, the others would need as many votes as before, and could not count on this

@@ -18,7 +18,7 @@ const TOO_NEW: Incompatible = Incompatible { theirs: VERSION + 2 };
 const FIRST_GUEST: u8 = 10;
 
 fn invitation(number: u8) -> Invitation {
-    let (founder, until) = (OwnerKey::of_founder([100; 32]), WallTime(1000));
+    let (founder, until) = (OwnerKey::of_founder([100; 32], crate::model::fixture::NETWORK), WallTime(1000));
     if number < FIRST_GUEST {
         return founder.invite([101; 32], until, 10, vec![]);
     }
@@ -27,7 +27,7 @@ fn invitation(number: u8) -> Invitation {
 
 fn credentials(number: u8) -> Credentials {
     let key = SecretKey::from([number; 32]);
-    Credentials { node: Enrolment::Invited(invitation(number)).node_credentials(&key), key }
+    Credentials { node: Enrolment::Invited(invitation(number)).node_credentials(&key).unwrap(), key, name: None }
 }
 
 fn member(number: u8) -> Member {

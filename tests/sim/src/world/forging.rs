@@ -53,7 +53,11 @@ pub(super) struct Forger {
 fn node_of(owner: &OwnerKey, rng: &mut ChaCha8Rng) -> (Member, Credentials) {
     let secret = SecretKey::from(rng.random::<[u8; 32]>());
     let (key, address) = (secret.public(), FORGED_ADDRESS.to_owned());
-    let credentials = Credentials { node: Enrolment::Found(owner.clone()).node_credentials(&secret), key: secret };
+    let credentials = Credentials {
+        node: Enrolment::Found(owner.clone()).node_credentials(&secret).expect("the key names its network"),
+        key: secret,
+        name: None,
+    };
     let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
     (credentials.sign_claim(claim), credentials)
 }
@@ -74,7 +78,7 @@ impl Forger {
             3 => Member { state: MemberState::Forgotten, ..real },
             4 => self.credentials.sign_claim(Member { incarnation: later, ..real }),
             5 => real.expelled(self.key.expel(&real, if rng.random() { Scope::Node } else { Scope::Owner })),
-            6 => node_of(&OwnerKey::of_founder(rng.random()), rng).0,
+            6 => node_of(&OwnerKey::of_founder(rng.random(), gossip_cdn_protocol::model::fixture::NETWORK), rng).0,
             7 => Member { proof: real.proof, ..node_of(&self.key, rng).0 },
             _ => {
                 let mut promoted = self.credentials.clone();

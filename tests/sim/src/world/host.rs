@@ -10,7 +10,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::placement::transfer::Lane;
 use gossip_cdn_protocol::wire::{Kind, SnapshotRequest};
-use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, Node, NodeId, Now, PublicKey, Record, WallTime};
+use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, NetworkId, Node, NodeId, Now, Record, WallTime};
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng, RngExt};
 
@@ -69,8 +69,8 @@ pub(super) struct Host {
     pub(super) key_id: NodeId,
     /// Its invitation, if it belongs to a guest.
     pub(super) invitation: Option<Invitation>,
-    /// The key of its network, if that is closed.
-    pub(super) network: Option<PublicKey>,
+    /// The id of its network, if that is closed.
+    pub(super) network: Option<NetworkId>,
     /// Whether it takes a seat among the voters.
     pub(super) votes: bool,
     /// How many commands to recover wait for their answer.
@@ -237,10 +237,11 @@ impl Host {
 
     /// What it has on its disk after it came with that invitation.
     fn credentials(&self, invitation: Invitation) -> Credentials {
-        let first = Credentials { node: Enrolment::Invited(invitation).node_credentials(&self.key), key: self.key.clone() };
+        let node = Enrolment::Invited(invitation).node_credentials(&self.key).expect("an invitation names its network");
+        let first = Credentials { node, key: self.key.clone(), name: None };
         (0..self.rotations).fold(first, |old, _| {
             let key = old.key.derive("the next key of a simulated host");
-            old.node.rotated(&old.key, key.public()).map_or(old, |node_credentials| Credentials { node: node_credentials, key })
+            old.node.rotated(&old.key, key.public()).map_or(old, |node_credentials| Credentials { node: node_credentials, key, name: None })
         })
     }
 
@@ -295,6 +296,7 @@ impl World {
             voters,
             votes: host.votes,
             retention: self.retention,
+            is_newcomer: false,
             credentials: node_credentials,
         };
         let identity = Identity { key: host.key.public(), incarnation };
@@ -305,7 +307,7 @@ impl World {
                 if let Some(counters) = follows {
                     core.follow(counters);
                 }
-                (host.key_id, host.network) = (core.membership().me().key_id(), core.network());
+                (host.key_id, host.network) = (core.membership().me().key_id(), core.network().map(|network| network.id));
                 host.core = Some(core);
             }
             Err(fault) => self.checker.fail(format!("n{number} cannot start: {fault}")),

@@ -14,6 +14,7 @@
 //! that it cannot invent a write of another owner.
 
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
+use gossip_cdn_protocol::model::fixture::NETWORK;
 use gossip_cdn_protocol::model::owner::{Guest, OwnerId};
 use gossip_cdn_protocol::{Command, Member, MemberState, NodeId, WallTime};
 use rand::RngExt;
@@ -30,7 +31,7 @@ const NEVER: WallTime = WallTime(u64::MAX);
 impl World {
     /// The key of every closed simulated network.
     pub fn founder() -> OwnerKey {
-        OwnerKey::of_founder([1; 32])
+        OwnerKey::of_founder([1; 32], NETWORK)
     }
 
     /// Closes the network: every host that starts from now on is invited, unless [`Self::leave_out`] says otherwise.
@@ -48,7 +49,7 @@ impl World {
         let guest = Guest { id, name: format!("guest-{}", id.0), votes };
         let invitation = Self::founder().invite_guest(self.rng.random(), NEVER, guest, Vec::new()).expect("the founder invites guests");
         let node_credentials = Enrolment::Invited(invitation).node_credentials(&self.rng.random::<[u8; 32]>().into());
-        let key = node_credentials.owner_key().expect("a guest's first node has its key");
+        let key = node_credentials.and_then(|credentials| credentials.owner_key()).expect("a guest's first node has its key");
         for host in hosts {
             self.hosts[host].invitation = Some(key.invite(self.rng.random(), NEVER, u32::MAX, Vec::new()));
         }

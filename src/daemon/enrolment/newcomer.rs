@@ -1,0 +1,41 @@
+//! The file by which a node remembers that it has joined with an empty disk, and has not taken its place yet.
+//!
+//! So a restart neither lets it serve what little it has, nor makes it forget the member that it replaces.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_service::readiness::Unfilled;
+
+use crate::jobs::Jobs;
+
+const FILE_NAME: &str = "newcomer";
+
+pub(super) fn mark(dir: &Path) -> io::Result<()> {
+    File::create(dir.join(FILE_NAME))?;
+    File::open(dir)?.sync_all()
+}
+
+pub(crate) fn is_marked(dir: &Path) -> bool {
+    dir.join(FILE_NAME).exists()
+}
+
+/// At a newcomer, starts the task that waits until it has taken its place, and removes the file.
+pub(crate) fn watch(dir: &Path, driver: &Handle, jobs: &Jobs) -> Unfilled {
+    if !is_marked(dir) {
+        return Unfilled::default();
+    }
+    let (path, driver, unfilled) = (dir.join(FILE_NAME), driver.clone(), Unfilled::newcomer());
+    let watched = unfilled.clone();
+    jobs.spawn("newcomer", move || async move {
+        watched.settle_in(&driver).await;
+        if let Err(error) = fs::remove_file(path) {
+            tracing::warn!(
+                "cannot remove the file {FILE_NAME} from the data folder, so the next start will wait for a voter again: {error}"
+            );
+        }
+    });
+    unfilled
+}

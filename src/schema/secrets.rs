@@ -1,0 +1,41 @@
+//! The list of all secrets that a node holds, and what becomes of each when its machine is stolen.
+//!
+//! `gossip-cdn member expel` prints the list. A test holds it against the files of a real node.
+
+/// A secret of a node.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeSecret {
+    /// What it is.
+    pub name: &'static str,
+    /// The entries of the data folder that hold it or its hash; none if it is only in the configuration.
+    pub files: &'static [&'static str],
+    /// What the operator must do after an expulsion; `None` if the expulsion ends or replaces it.
+    pub remedy: Option<&'static str>,
+}
+
+/// The database and its journal.
+const STORE: &[&str] = &["store.redb", "journal"];
+
+/// All of them.
+pub const SECRETS: [NodeSecret; 8] = [
+    NodeSecret {
+        name: "the node's own key, which signs its shared links",
+        files: &["store.redb", "journal", "joining.json"],
+        remedy: None,
+    },
+    NodeSecret { name: "its admin key", files: &["admin-key"], remedy: None },
+    NodeSecret { name: "the issued access keys", files: STORE, remedy: None },
+    NodeSecret { name: "the keys of automatic certificates", files: &["acme"], remedy: None },
+    NodeSecret {
+        name: "the network secret, unless the node was invited",
+        files: STORE,
+        remedy: Some("replace it as \"If a machine is stolen\" in docs/running.md describes, or the thief can add nodes"),
+    },
+    NodeSecret { name: "the root key", files: &["link-aliases"], remedy: Some("set a new one on all nodes") },
+    NodeSecret {
+        name: "the certificates that it has served, and its account at their authority",
+        files: &["acme"],
+        remedy: Some("revoke them at the authority, and replace the files of --tls-key"),
+    },
+    NodeSecret { name: "the credentials of its remote tier (--payloads)", files: &[], remedy: Some("replace them at that object store") },
+];

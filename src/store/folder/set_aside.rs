@@ -1,0 +1,181 @@
+//! Moves a damaged database out of the way, so that the node can join its network again, and takes from it what is
+//! intact.
+//!
+//! The database, the journal and all payload files go into `damaged-<seconds since 1970>/`. The data folder then counts
+//! as new.
+//!
+//! 1. Nothing that was set aside is deleted. An operator removes the folder.
+//! 2. The new store imports the records and small payloads whose checksums hold, but no votes, members or keys. It
+//!    imports nothing unless the old one shows that it was in the same network.
+//! 3. It takes a large payload out of that folder as soon as it needs it, if the bytes match the hash.
+//! 4. After a crash, the move and the import go on at the next start.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use gossip_cdn_protocol::io::RecordChange;
+use gossip_cdn_protocol::model::admission::NodeCredentials;
+use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
+use parking_lot::Mutex;
+use redb::{Error, ReadableDatabase as _};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::database::triage::MismatchCounter;
+use crate::journal::{CAPACITY, Journal};
+use crate::payloads::presence;
+use crate::tables::{self, inline, rows};
+use crate::view::memtable::Memtable;
+use crate::view::{Memtables, View, read_rows};
+use crate::{INLINE_MAX, Store, opening, unless_damaged};
+
+const PREFIX: &str = "damaged-";
+/// What is set aside. Without the last, the data folder counts as new.
+const MOVED: [&str; 7] = ["payloads", "partial", "uploads", "journal", "store.sums", "store.redb", "store.json"];
+/// The suffix of a folder while files are moved into it.
+const MOVING: &str = "moving";
+/// A folder has this file until its records are imported.
+const UNREAD: &str = "not-imported";
+/// Most records, and most small payloads, in one commit.
+const AT_ONCE: usize = 64;
+
+/// Held while a file is adopted, so that no other transfer fetches it meanwhile.
+static ADOPTING: Mutex<()> = Mutex::new(());
+
+/// Sets the store in a data folder aside. It must be closed. Returns the folder that has it now.
+pub fn begin(dir: &Path, now: WallTime) -> io::Result<PathBuf> {
+    let folder = dir.join(format!("{PREFIX}{}", now.0 / 1000));
+    fs::create_dir(folder.with_extension(MOVING))?;
+    File::open(dir)?.sync_all()?;
+    resume(dir).map(|()| folder)
+}
+
+/// Ends a move that a crash has interrupted, if there is one.
+pub fn resume(dir: &Path) -> io::Result<()> {
+    for folder in folders(dir).into_iter().filter(|folder| folder.extension().is_some_and(|suffix| suffix == MOVING)) {
+        for name in MOVED.into_iter().filter(|name| dir.join(name).exists()) {
+            fs::rename(dir.join(name), folder.join(name))?;
+        }
+        File::create(folder.join(UNREAD))?;
+        File::open(&folder)?.sync_all()?;
+        fs::rename(&folder, folder.with_extension(""))?;
+        File::open(dir)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// When a store was last set aside in that data folder, unless the operator has removed it.
+pub fn last(dir: &Path) -> Option<WallTime> {
+    let seconds = |folder: &PathBuf| folder.file_stem()?.to_str()?.strip_prefix(PREFIX)?.parse::<u64>().ok();
+    folders(dir).iter().filter_map(seconds).max().map(|seconds| WallTime(seconds.saturating_mul(1000)))
+}
+
+fn folders(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).map(|entry| entry.path()).collect()
+}
+
+impl Store {
+    /// The folders with stores that were set aside.
+    pub fn set_aside(&self) -> Vec<PathBuf> {
+        folders(&self.shared.folder.dir)
+    }
+
+    /// Imports what was set aside and is not imported yet. The writer must run, and the core must not. Blocks.
+    pub fn import_set_aside(&self) -> Result<(), StoreError> {
+        for folder in self.set_aside().into_iter().filter(|folder| folder.join(UNREAD).exists()) {
+            let records = self.import(&folder)?;
+            tracing::info!(records, from = %folder.display(), "imported the intact records of the damaged database");
+            fs::remove_file(folder.join(UNREAD)).map_err(|error| StoreError(error.to_string()))?;
+        }
+        Ok(())
+    }
+
+    fn import(&self, folder: &Path) -> Result<usize, StoreError> {
+        let mismatches = Arc::<MismatchCounter>::default();
+        let Ok(database) = unless_damaged(|| mismatches.open(&folder.join("store.redb"))) else { return Ok(0) };
+        let recent = unless_damaged(|| self.journal_of(folder, &database)).unwrap_or_default();
+        let theirs = unless_damaged(|| recent.view(|| Ok(database.begin_read()?))?.meta::<NodeCredentials>(tables::CREDENTIALS));
+        let network = |credentials: Option<NodeCredentials>| credentials.map(|credentials| credentials.network.id);
+        let is_of_this_network = network(theirs.ok().flatten()) == network(self.identity().node_credentials);
+        let mut imported = 0;
+        for partition in (0..=u8::MAX).filter(|_| is_of_this_network) {
+            let before = mismatches.count();
+            let read = unless_damaged(|| {
+                let view = recent.view(|| Ok(database.begin_read()?))?;
+                Ok((rows::intact_records(&view, &self.shared.hasher, partition)?, view))
+            });
+            // The hash of a record does not cover all its fields, so only the checksums of the blocks can vouch for it.
+            if let Some((records, view)) = read.ok().filter(|_| mismatches.count() == before) {
+                records.chunks(AT_ONCE).try_for_each(|records| self.import_records(records, &view))?;
+                imported += records.len();
+            }
+        }
+        // redb may panic when it closes a damaged database.
+        let closed = unless_damaged(move || {
+            drop(database);
+            Ok(imported)
+        });
+        Ok(closed.unwrap_or(imported))
+    }
+
+    /// The rows that only the journal has. Opening a journal changes it, so this reads a copy.
+    fn journal_of(&self, folder: &Path, database: &redb::Database) -> Result<Memtables, Error> {
+        let Some(key) = opening::journal_key(database)? else { return Ok(Memtables::default()) };
+        let (first, copy) = (tables::journaled(&database.begin_read()?)?, self.shared.folder.temporary()?);
+        io::copy(&mut File::open(folder.join("journal"))?, &mut &*copy.file)?;
+        let (journal, bodies) = Journal::open(copy.path(), key, first, CAPACITY, Default::default())?;
+        let rows = Memtable::default();
+        (first..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
+        Ok(Memtables::of(rows, journal.sequence()))
+    }
+
+    fn import_records(&self, records: &[(RecordKey, Record)], view: &View) -> Result<(), StoreError> {
+        let mut changes = Vec::new();
+        for (key, found) in records {
+            // An interrupted import has stored some already.
+            let mut record = self.blob(key.blob)?.unwrap_or_default();
+            for version in found.versions() {
+                record.insert(version.clone());
+            }
+            changes.push(RecordChange { key: *key, state: self.shared.hasher.state(&record), record });
+        }
+        let (reply, durable) = oneshot::channel();
+        Handle::current().block_on(self.clone().room()).persist(Persist { records: changes, ..Persist::default() }, reply);
+        durable.blocking_recv().map_err(|_| StoreError("the store's writer has stopped".to_owned()))??;
+        let mut small = Vec::new();
+        for payload in records.iter().flat_map(|(_, record)| record.payloads()) {
+            if payload.size > INLINE_MAX as u64 {
+                self.adopt(payload.hash);
+            } else if let Ok(Some(bytes)) = unless_damaged(|| inline::get(view, payload.hash)) {
+                small.push(self.put_verified(payload.hash, bytes));
+            }
+        }
+        // What is damaged or does not fit is fetched from other nodes later.
+        drop(Handle::current().block_on(join_all(small)));
+        Ok(())
+    }
+
+    /// Takes a large payload from the files that were set aside, if they have it. Returns whether it has done so, or
+    /// another caller has meanwhile. Blocks.
+    pub fn adopt(&self, hash: ContentHash) -> bool {
+        let folders = self.set_aside();
+        if folders.is_empty() {
+            return false;
+        }
+        let _turn = ADOPTING.lock();
+        let path = self.shared.folder.payload(hash);
+        let within = path.strip_prefix(&self.shared.folder.dir).unwrap_or(&path);
+        for found in folders.iter().map(|folder| folder.join(within)).filter(|found| found.exists() && !path.exists()) {
+            if let Err(error) = fs::rename(&found, &path).and_then(|()| presence::restore(&self.shared, hash)) {
+                tracing::warn!(%hash, %error, "cannot use a file that was set aside");
+                fs::rename(&path, found.with_extension("damaged")).ok();
+            }
+        }
+        self.shared.holds(hash) == Ok(true)
+    }
+}
