@@ -80,10 +80,13 @@ def is_safe(machine):
     eventually(check, 180)
 
 
-def save_owner_key(guide):
-    """Runs the block that lists the members and saves the owner key, once all three nodes have joined."""
-    eventually(lambda: find(r"(?s)(alive.*){3}", guide.internet.machines["node1"].sh("gossip-cdn member ls")))
-    return guide.next()
+def start_equal_nodes(guide):
+    """Runs the blocks that create the network secret, start the nodes and list them. Returns the secret."""
+    secret = find(r"^gcdn-secret-\w+$", guide.next())
+    guide.next(NETWORK_SECRET=secret)
+    eventually(lambda: find(r"(?s)(alive.*){3}", guide.run(guide.position)))
+    guide.next()
+    return secret
 
 
 def photos(guide, internet):
@@ -131,7 +134,7 @@ def minio(guide, internet):
         for n in $(seq 50); do echo $n > "old/media/2026/grüße $n.txt"; echo $n > old/logs/$n.log; done""")
     eventually(lambda: nodes[0].sh(f"rclone copy old {old}; rclone mkdir {old}empty"))
 
-    secret = find(r"^[0-9a-f]{40}$", guide.next())
+    find(r"^[0-9a-f]{40}$", guide.next())
     ready(nodes[0])
     find("101 matching files", guide.next(MINIO_USER="minio", MINIO_PASSWORD="old-secret"))
     expect(nodes[0], "rclone lsd new:", r" empty$")
@@ -141,13 +144,15 @@ def minio(guide, internet):
     guide.next()
     expect(nodes[0], "aws --endpoint-url http://10.0.0.1:7701 s3 ls s3://media/", "AccessDenied")
     find(r"bytes, 1 object", guide.next())
-    guide.next(ROOT_SECRET=secret)
+    guide.next()
+    for node in nodes[1:]:
+        node.sh("cat > gossip-cdn.env", stdin=nodes[0].sh("cat gossip-cdn.env"))
+    guide.next()
+    guide.next()
     ready(*nodes)
     eventually(lambda: find("3 of 3 voters", guide.run(guide.position)))
     eventually(lambda: find(r"^fine +data", guide.run(guide.position)))
-    find("key backup", guide.next())
     guide.next()
-    expect(nodes[0], "docker exec gossip-cdn gossip-cdn doctor", "^fine +owner key")
 
     nodes[0].sh("docker kill gossip-cdn")
     compare = "RCLONE_CONFIG_NEW_ENDPOINT=http://10.0.0.3:7701 rclone check --download old/media new:media"
@@ -176,11 +181,8 @@ def site(guide, internet):
         return found
 
     guide.next()
-    guide.next()
-    ready(nodes[0])
+    start_equal_nodes(guide)
     output = guide.next()
-    guide.next(INVITATION=invitation(output))
-    save_owner_key(guide)
     for node in nodes:
         is_safe(node)
     for host in [1, 2, 3]:
@@ -220,10 +222,8 @@ def cdn(guide, internet):
             find(text, eventually(lambda: computer.sh(curl), 180))
 
     guide.next()
-    guide.next()
-    ready(nodes[0])
-    guide.next(INVITATION=invitation(guide.next()))
-    save_owner_key(guide)
+    start_equal_nodes(guide)
+    ready(*nodes)
     answers = guide.next().splitlines()
     assert len(answers) == 6 and all("hit" in answer for answer in answers[1::2]), answers
     assert log.read_text().count("style.css") == 1, log.read_text()
@@ -272,12 +272,9 @@ def operate(guide, internet):
     install = guide.position
     guide.next()
     guide.next()
-    guide.next()
-    output = guide.next()
-    join = guide.position
-    guide.next(INVITATION=invitation(output))
+    join = guide.position + 1
+    secret = start_equal_nodes(guide)
     expect(node1, "gossip-cdn member ls", "through a relay", 60)
-    save_owner_key(guide)
     guide.next()
     for node in (node1, node2, node3):
         is_safe(node)
@@ -298,12 +295,9 @@ def operate(guide, internet):
     expect(node3, query + "alerts", "GossipCdnNodeDown", 90)
     expect(node1, "gossip-cdn doctor", "too few copies", 90)
     node3.sh("echo later > later.txt; gossip-cdn put later.txt --to test")
-    dead = eventually(lambda: find(r"^(?=.*dead).*?([0-9a-f-]{36})", guide.run(guide.position)))
-    guide.next()
-    output = guide.next(DEAD_ID=dead)
     node2 = internet.boot("node2")
     guide.run(install, on=["node2"])
-    guide.run(join, on=["node2"], INVITATION=invitation(output))
+    guide.run(join, on=["node2"], NETWORK_SECRET=secret)
     is_safe(node1)
 
     process = "systemctl show --property MainPID gossip-cdn-node"
