@@ -1,0 +1,91 @@
+{{- $name := include "gossip-cdn.name" . }}
+{{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "gossip-cdn.selector" . | fromYaml)) -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "gossip-cdn.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ $name }}-peers
+  # No pod of a new network is ready before all of them run.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "gossip-cdn.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "gossip-cdn.labels" . | nindent 8 }}
+      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      # The variables for a service named gossip-cdn would look like settings of the node.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 60
+      imagePullSecrets:
+        {{- range .Values.image.pullSecrets }}
+        - name: {{ . }}
+        {{- end }}
+      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
+      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: {{- list $apart | toYaml | nindent 12 }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: {{- list (dict "weight" 100 "podAffinityTerm" $apart) | toYaml | nindent 12 }}
+          {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        # Otherwise every start would visit all files, and make the admin key readable by the group.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: node
+          image: {{ required "set image.repository to the image in your registry" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [node]
+          envFrom:
+            - secretRef: { name: {{ .Values.existingSecret | default $name }} }
+          env:
+            - { name: GOSSIP_CDN_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: GOSSIP_CDN_ZONE, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+            - { name: GOSSIP_CDN_LISTEN, value: "0.0.0.0:7701" }
+            - { name: GOSSIP_CDN_ADVERTISE, value: "http://$(GOSSIP_CDN_NAME).{{ include "gossip-cdn.domain" . }}:7701" }
+            - { name: GOSSIP_CDN_PEERS, value: {{ include "gossip-cdn.peers" . | quote }} }
+            - { name: GOSSIP_CDN_HOST, value: {{ include "gossip-cdn.hosts" . | quote }} }
+            - { name: GOSSIP_CDN_DATA, value: /data/node }
+            {{- range $variable, $value := .Values.env }}
+            - { name: {{ $variable }}, value: {{ quote $value }} }
+            {{- end }}
+          ports:
+            - { name: http, containerPort: 7701 }
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 2
+          # A node answers no request while it checks or repairs a large store, which must not be interrupted.
+          livenessProbe:
+            tcpSocket: { port: http }
+            periodSeconds: 30
+            failureThreshold: 10
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}

@@ -1,0 +1,44 @@
+# The number of nodes. Three survive the loss of one.
+replicas: 3
+
+image:
+  # The image is in no public registry. Push it to yours, and name it here.
+  repository: ""
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The name of a Secret with the keys GOSSIP_CDN_SECRET, GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET. Without one, the
+# chart generates these at the first installation. Set it if you deploy the output of `helm template`, as Argo CD does,
+# because that would generate new secrets every time.
+existingSecret: ""
+
+# Further variables for all nodes, such as `S3_BUCKET: app,logs`. `gossip-cdn node --help` lists them.
+env: {}
+
+# The names under which clients reach the nodes, apart from those of the service.
+hosts: []
+
+storage:
+  size: 100Gi
+  # Empty means the cluster's default class.
+  className: ""
+
+service:
+  type: ClusterIP
+  port: 7701
+  annotations: {}
+
+resources:
+  requests:
+    cpu: 250m
+    memory: 512Mi
+
+# With `required`, each pod needs a machine of its own. `preferred` also works in a smaller cluster.
+antiAffinity: required
+
+clusterDomain: cluster.local
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
