@@ -1,5 +1,6 @@
 //! Decides whether this node is fit to serve clients, from the state of its core, its disk and its links.
 
+mod gate;
 mod links;
 mod newcomer;
 mod restored;
@@ -13,9 +14,10 @@ use gossip_cdn_schema::readiness::Unreadiness;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_store::Store;
 
+pub use self::gate::Gate;
 pub(crate) use self::links::Links;
-pub use self::newcomer::Unfilled;
-pub use self::restored::{Unconfirmed, forget_predecessors};
+pub use self::newcomer::settle_in;
+pub use self::restored::{confirm, forget_predecessors};
 use crate::{Error, Service};
 
 /// A disk that takes longer for one write or read counts as hanging. A guess: a busy one needs a second or two.

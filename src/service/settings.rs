@@ -7,7 +7,7 @@ use gossip_cdn_server::timeout::ClientTimeout;
 
 use crate::auth::{LinkAliases, RootKey};
 use crate::blobs::Limits;
-use crate::readiness::{Unconfirmed, Unfilled};
+use crate::readiness::Gate;
 
 /// The operator's settings for the APIs.
 #[derive(Debug, Clone)]
@@ -47,9 +47,9 @@ pub struct Settings {
     /// How shared links name these two keys.
     pub link_aliases: LinkAliases,
     /// Whether the node was restored, and has yet to catch up.
-    pub unconfirmed: Unconfirmed,
+    pub unconfirmed: Gate,
     /// Whether the node has joined with an empty disk, and has yet to copy the records.
-    pub unfilled: Unfilled,
+    pub unfilled: Gate,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.

@@ -7,7 +7,8 @@ use std::io;
 use std::path::Path;
 
 use gossip_cdn_runtime::driver::Handle;
-use gossip_cdn_service::readiness::Unfilled;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::readiness::{Gate, settle_in};
 
 use crate::jobs::Jobs;
 
@@ -23,14 +24,14 @@ pub(crate) fn is_marked(dir: &Path) -> bool {
 }
 
 /// At a newcomer, starts the task that waits until it has taken its place, and removes the file.
-pub(crate) fn watch(dir: &Path, driver: &Handle, jobs: &Jobs) -> Unfilled {
+pub(crate) fn watch(dir: &Path, driver: &Handle, jobs: &Jobs) -> Gate {
     if !is_marked(dir) {
-        return Unfilled::default();
+        return Gate::default();
     }
-    let (path, driver, unfilled) = (dir.join(FILE_NAME), driver.clone(), Unfilled::newcomer());
+    let (path, driver, unfilled) = (dir.join(FILE_NAME), driver.clone(), Gate::closed(|| Error::Unfilled));
     let watched = unfilled.clone();
     jobs.spawn("newcomer", move || async move {
-        watched.settle_in(&driver).await;
+        settle_in(&watched, &driver).await;
         if let Err(error) = fs::remove_file(path) {
             tracing::warn!(
                 "cannot remove the file {FILE_NAME} from the data folder, so the next start will wait for a voter again: {error}"

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_runtime::driver::Handle;
-use gossip_cdn_service::readiness::{Unconfirmed, forget_predecessors};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::readiness::{Gate, confirm, forget_predecessors};
 use serde::{Deserialize, Serialize};
 
 use super::{RestoreError, is_backup};
@@ -71,15 +72,15 @@ impl Marker {
     }
 
     /// Starts the task that waits until the node has caught up, removes the marker, and forgets the node's old ids.
-    pub(crate) fn watch(self, dir: &Path, driver: &Handle, jobs: &Jobs) -> Unconfirmed {
-        let (dir, driver, unconfirmed) = (dir.to_owned(), driver.clone(), Unconfirmed::restored());
+    pub(crate) fn watch(self, dir: &Path, driver: &Handle, jobs: &Jobs) -> Gate {
+        let (dir, driver, unconfirmed) = (dir.to_owned(), driver.clone(), Gate::closed(|| Error::Unconfirmed));
         let watched = unconfirmed.clone();
         jobs.spawn("restore", move || self.conclude(dir, watched, driver));
         unconfirmed
     }
 
-    async fn conclude(self, dir: PathBuf, unconfirmed: Unconfirmed, driver: Handle) {
-        unconfirmed.confirm(&driver, self.founds).await;
+    async fn conclude(self, dir: PathBuf, unconfirmed: Gate, driver: Handle) {
+        confirm(&unconfirmed, &driver, self.founds).await;
         tracing::info!("the restored node has caught up, and serves clients");
         if let Err(error) = fs::remove_file(dir.join(FILE_NAME)) {
             tracing::warn!("cannot remove {FILE_NAME} from the data folder, so the next start will wait for a majority again: {error}");

@@ -7,8 +7,6 @@
 //!    recover the network first. A node without a history only needs to hear from some member; and
 //! 2. it has compared its records and its ledger with those of a live member, if there is one.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use gossip_cdn_protocol::{MemberState, Node, NodeId, Now};
@@ -16,36 +14,15 @@ use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::Store;
 use tokio::time::{Instant, sleep};
 
-use crate::Error;
+use super::gate::{Gate, until};
 
-/// How often the node looks whether it is confirmed.
-const LOOK: Duration = Duration::from_millis(50);
 /// For how long a confirmed node watches its old identities. A guess: several times what failure detection takes.
 const WATCH: Duration = Duration::from_secs(120);
 
-/// Whether this node was restored and is not confirmed yet. Clones share the answer.
-#[derive(Debug, Clone, Default)]
-pub struct Unconfirmed(Arc<AtomicBool>);
-
-impl Unconfirmed {
-    /// The state of a node that has just started in a restored folder.
-    pub fn restored() -> Self {
-        Self(Arc::new(AtomicBool::new(true)))
-    }
-
-    /// Fails until the node is confirmed.
-    pub fn check(&self) -> Result<(), Error> {
-        if self.0.load(Ordering::Relaxed) { Err(Error::Unconfirmed) } else { Ok(()) }
-    }
-
-    /// Waits until the node is confirmed, and lifts the restrictions. With `founds`, it first founds a history.
-    pub async fn confirm(&self, driver: &Handle, founds: bool) {
-        // The core does not answer while the store is being reopened.
-        while driver.look(move |node, now| is_confirmed(node, now, founds)).await.ok() != Some(true) {
-            sleep(LOOK).await;
-        }
-        self.0.store(false, Ordering::Relaxed);
-    }
+/// Opens the gate when the node is confirmed. With `founds`, that waits until it has founded a history.
+pub async fn confirm(gate: &Gate, driver: &Handle, founds: bool) {
+    until(driver, move |node, now| is_confirmed(node, now, founds)).await;
+    gate.open();
 }
 
 fn is_confirmed(node: &Node<Store>, now: Now, founds: bool) -> bool {
@@ -60,8 +37,8 @@ fn is_confirmed(node: &Node<Store>, now: Now, founds: bool) -> bool {
 /// and votes. This is no ban: an old node that starts again is a member like any other.
 pub async fn forget_predecessors(driver: &Handle, predecessors: &[NodeId]) {
     let state = async |id| driver.look(move |node, _| node.membership().member(id).map(|member| member.state)).await.ok().flatten();
-    let until = Instant::now() + WATCH;
-    while Instant::now() < until {
+    let deadline = Instant::now() + WATCH;
+    while Instant::now() < deadline {
         for &id in predecessors {
             if matches!(state(id).await, Some(MemberState::Dead | MemberState::Left)) && matches!(driver.forget(id).await, Ok(Ok(_))) {
                 tracing::info!(node = %id, "forgot the node from whose backup this one was restored");
