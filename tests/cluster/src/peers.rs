@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use gossip_cdn_model::admission::NetworkSecret;
 
-use crate::{Node, ROOT, Start, eventually, owned, root_key_variables};
+use crate::{Node, ROOT, Start, eventually, owned, root_key_variables, try_send};
 
 /// The settings that equal nodes share.
 #[derive(Debug, Clone)]
@@ -52,7 +52,8 @@ pub fn await_whole(nodes: &[Node]) {
     ids.sort();
     for node in nodes {
         eventually("the node is ready, and all nodes vote", || {
-            node.get("/readyz?strong").status == 200 && {
+            // A node closes its connections when it has found its network.
+            try_send("GET", &node.url("/readyz?strong"), &[], None).is_ok_and(|answer| answer.status == 200) && {
                 let mut voters = node.voters();
                 voters.sort();
                 voters == ids
