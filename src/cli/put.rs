@@ -67,7 +67,7 @@ pub struct PutArgs {
     /// Delete the new blobs after this time, such as 7d or 12h. In a bucket, use a lifecycle rule instead
     #[arg(long, value_name = "DURATION", conflicts_with = "to")]
     expires: Option<Span>,
-    /// Wait until this many nodes have a durable copy of each blob
+    /// Wait until this many nodes have a durable copy of each blob [default: two, if another node is alive]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     copies: Option<u64>,
     /// Seconds to wait for --copies; replication continues after a timeout

@@ -237,7 +237,7 @@ impl Error {
             Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "This request changed nothing, because no other node has confirmed a copy in time. Try \
                  again, or run `gossip-cdn doctor` to find the cause. To accept writes on one disk, run \
                  `gossip-cdn data settings copies=1`.".into()),
-            Self::Unreplicated => (K::Undecided, "unreplicated", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
+            Self::Unreplicated => (K::Undecided, "unreplicated", "The upload is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
             Self::NetworkFull => (K::Full, "network-full", "Nothing was written, because no other node has room for a second copy, or most voting nodes are \
                  out of space. Delete something or add space; `gossip-cdn doctor` shows which nodes are full.".into()),
             Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no copy of the file and no disk space to fetch one; download it from another node.".into()),

@@ -4,7 +4,6 @@
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_service::blobs::Copies;
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{May, MayDelete};
@@ -60,7 +59,7 @@ pub(crate) async fn remove_from(
     bucket: Option<&str>,
     blob: BlobId,
 ) -> Result<HttpResponse, Error> {
-    let (author, options) = (principal(request), upload::options(request.headers(), Copies::default())?);
+    let (author, options) = (principal(request), upload::options(request.headers(), None)?);
     let written = match bucket {
         Some(bucket) => service.buckets.delete(&author, bucket, blob, &options).await?,
         None => service.blobs.delete(&author, blob, &options).await?,

@@ -62,7 +62,8 @@ const WAIT: f64 = 10.0;
 pub(crate) struct UploadQuery {
     /// The file name.
     name: Option<String>,
-    /// Delays the response until this many nodes, including this one, have stored the blob durably.
+    /// Delays the response until this many nodes, including this one, have stored the blob durably. By default it waits
+    /// for a second node, if a live one would keep the blob.
     copies: Option<usize>,
     /// The maximum time to wait for `copies`, in seconds. The default is 10.
     timeout: Option<f64>,
@@ -96,15 +97,14 @@ impl UploadQuery {
         self.expires.as_deref().map(|text| span(text).map(|millis| WallTime(now.0.saturating_add(millis))).ok_or_else(bad)).transpose()
     }
 
-    fn copies(&self) -> Result<Copies, Error> {
-        let wanted = self.copies.unwrap_or(1);
-        if !(1..=wire::MAX_MEMBERS).contains(&wanted) {
+    fn copies(&self) -> Result<Option<Copies>, Error> {
+        if self.copies.is_some_and(|wanted| !(1..=wire::MAX_MEMBERS).contains(&wanted)) {
             return Err(Error::Invalid("bad-query", format!("`copies` must be a number from 1 to {}.", wire::MAX_MEMBERS)));
         }
         let timeout = Duration::try_from_secs_f64(self.timeout.unwrap_or(WAIT)).ok().filter(|timeout| *timeout <= MAX_WAIT);
         let timeout = timeout
             .ok_or_else(|| Error::Invalid("bad-query", format!("`timeout` must be between 0 and {} seconds.", MAX_WAIT.as_secs())))?;
-        Ok(Copies { wanted, timeout })
+        Ok(self.copies.map(|wanted| Copies { wanted, timeout }))
     }
 }
 
@@ -139,9 +139,9 @@ impl Upload {
         refuse_upload(&self.request, error, self.body)
     }
 
-    async fn copies(&self) -> Result<Copies, Error> {
+    async fn copies(&self) -> Result<Option<Copies>, Error> {
         let copies = self.query.copies()?;
-        self.service.check_copies(copies.wanted).await.map(|()| copies)
+        self.service.check_copies(copies.map_or(1, |copies| copies.wanted)).await.map(|()| copies)
     }
 }
 
@@ -368,7 +368,7 @@ fn part_name(field: &Field) -> Option<String> {
     disposition_name(disposition).filter(|name| !name.is_empty())
 }
 
-async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -> Result<HttpResponse, Error> {
+async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Option<Copies>) -> Result<HttpResponse, Error> {
     let (Upload { request, service, .. }, mut body) = (upload, upload.body.clone());
     // The response describes the restored version, which the client has not sent.
     [Right::Write, Right::Read].into_iter().try_for_each(|right| auth::check(request, right, Resource::Blob(blob)))?;
@@ -449,7 +449,7 @@ fn describe(
 }
 
 /// The options of a write: its preconditions, and the name of the request if it has one.
-pub(crate) fn options(headers: &HeaderMap, copies: Copies) -> Result<WriteOptions, Error> {
+pub(crate) fn options(headers: &HeaderMap, copies: Option<Copies>) -> Result<WriteOptions, Error> {
     let condition = preconditions_of(headers).of_write().map_err(|error| Error::Invalid("bad-precondition", error.to_string()))?;
     let bad_name = || Error::Invalid("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned());
     let name = headers.get("idempotency-key").map(|name| name.to_str().ok().filter(|name| !name.is_empty()).ok_or_else(bad_name));
@@ -579,8 +579,8 @@ mod tests {
         let read = |copies, timeout| {
             UploadQuery { name: None, expires: None, copies, timeout, from_version: None, visible: None, public: None }.copies().ok()
         };
-        assert_eq!(read(None, None).map(|copies| copies.wanted), Some(1));
-        assert_eq!(read(Some(3), Some(0.5)).map(|copies| copies.timeout), Some(Duration::from_millis(500)));
+        assert_eq!(read(None, None).map(|copies| copies.is_none()), Some(true));
+        assert_eq!(read(Some(3), Some(0.5)).flatten().map(|copies| copies.timeout), Some(Duration::from_millis(500)));
         for (copies, timeout) in [(Some(0), None), (Some(usize::MAX), None), (None, Some(-1.0)), (None, Some(f64::NAN)), (None, Some(1e9))]
         {
             assert!(read(copies, timeout).is_none(), "{copies:?} {timeout:?}");

@@ -1,6 +1,7 @@
 //! Synchronous replication: makes a client wait until its write is durable on a second node, so that losing one disk
-//! does not lose an acknowledged write. Eventual buckets use this, and so does an only voter. If no other node could
-//! store the write, the client does not wait. So this is weaker than a write quorum, which would refuse the write.
+//! does not lose an acknowledged write. Loose blobs and eventual buckets use this, and so does an only voter. If no
+//! other node could store the write, the client does not wait. So this is weaker than a write quorum, which would
+//! refuse the write.
 //!
 //! A peer reports its durable copy with an acknowledgement (ack). A node trusts the nodes of its own owner and those of
 //! the network's founder. The other owners in a closed network are called guests.

@@ -4,7 +4,7 @@
 //! An upload has four steps. First, `check_size` and `admit` check the size, the free space on the disk and in the
 //! network, and the number of running uploads (admission control). Then `receive` writes the bytes to the store. Next,
 //! the API compares their hash with the client's digest. Finally, `publish` writes the version, and waits until it is
-//! durable on this node and on as many nodes as the client asked for.
+//! durable on a second node, or on as many nodes as the client asked for.
 //!
 //! 1. A payload is published only when all of its bytes have arrived, and are durable or queued for the disk. An
 //!    aborted upload leaves nothing behind.
@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::io::{Barrier, Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
@@ -165,7 +165,9 @@ impl Blobs {
             for written in results.iter().flatten() {
                 blobs.on_published(written).await;
             }
-            results.into_iter().collect::<Result<Vec<_>, Error>>()
+            drop(reserved);
+            let written = results.into_iter().collect::<Result<Vec<_>, Error>>()?;
+            try_join_all(written.into_iter().map(|written| blobs.await_second_copy(written, &options))).await
         };
         self.tasks.spawn(publishing).await.map_err(|_| Error::Stopped)?
     }

@@ -1,9 +1,10 @@
 //! Streams a payload (a blob's content) to a client in chunks.
 //!
-//! 1. Memory does not grow with the payload. Each reader has at most two chunks in flight. Chunks start small and grow while the
-//!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. Chunks from
-//!    this node's disk share [`BUDGET`] until they are sent. A reader that finds it used up gets a small chunk, so many
-//!    slow readers take little memory. Chunks from other nodes are read ahead, within a budget of their own.
+//! 1. Memory does not grow with the payload. Each reader has at most two chunks in flight. Chunks start small and grow
+//!    while the reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk.
+//!    Chunks from this node's disk share [`BUDGET`] until they are sent. A reader that finds it used up gets a small
+//!    chunk, so many slow readers take little memory. Chunks from other nodes are read ahead, within a budget of their
+//!    own.
 //! 2. Data in the page cache is read on the HTTP worker thread, if the store knows its checksums. Data that has to come
 //!    from a disk, or has to be hashed, is read on the blocking thread pool, while the previous chunk is sent.
 //! 3. The store verifies all bytes before they are sent. If they are corrupt, the payload is fetched from another node,

@@ -31,13 +31,6 @@ pub struct Copies {
     pub timeout: Duration,
 }
 
-impl Default for Copies {
-    /// The write waits for no more copies than its bucket demands.
-    fn default() -> Self {
-        Self { wanted: 1, timeout: Duration::ZERO }
-    }
-}
-
 /// What a client asks of a write, besides the change itself.
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
@@ -46,16 +39,16 @@ pub struct WriteOptions {
     /// The client's name for the request. All its attempts with the same bytes get one answer, at any node, and write
     /// at most once. The name has no effect on a write without a condition outside strong buckets.
     pub name: Option<String>,
-    /// The copies to wait for.
-    pub copies: Copies,
+    /// The copies to wait for. Without a number, an upload waits for a second copy if a live node would keep one.
+    pub copies: Option<Copies>,
     /// Whether a write in an eventual bucket also waits until the live members serve it, as S3 clients expect.
     pub awaits_visibility: bool,
 }
 
 impl WriteOptions {
     pub(crate) fn write(&self, blob: Option<BlobId>, change: Change) -> Write {
-        let (condition, name, Copies { wanted, timeout }) = (self.condition.clone(), self.name.clone(), self.copies);
-        Write { condition, name, copies: wanted, timeout, ..Write::new(blob, change) }
+        let Copies { wanted, timeout } = self.copies.unwrap_or(Copies { wanted: 1, timeout: Duration::ZERO });
+        Write { condition: self.condition.clone(), name: self.name.clone(), copies: wanted, timeout, ..Write::new(blob, change) }
     }
 }
 
@@ -89,6 +82,15 @@ impl Blobs {
     /// known to be durable, or `None` if no node confirmed it in time.
     pub(crate) async fn replicate(&self, blob: BlobId, version: VersionId) -> Option<usize> {
         self.driver.replicate(blob, version).await
+    }
+
+    /// Waits for the second copy of an upload that has none yet, unless the client has chosen its own wait.
+    pub(crate) async fn await_second_copy(&self, written: Written, options: &WriteOptions) -> Result<Written, Error> {
+        if written.copies > 1 || options.copies.is_some() {
+            return Ok(written);
+        }
+        let copies = self.replicate(written.blob, written.version).await.ok_or(Error::Unreplicated)?;
+        Ok(Written { copies, ..written })
     }
 
     /// Writes a tombstone over a blob outside buckets. Objects are deleted by [`crate::buckets::Buckets::delete`].

@@ -137,12 +137,9 @@ impl Buckets {
         self.write_first_settings(name, |_| ()).await.map(drop)
     }
 
-    /// Waits for the second copy of an upload that has none yet, unless the client has chosen its own wait.
+    /// Waits until an upload is as visible and as durable as its client expects.
     async fn acknowledge(&self, bucket: &str, written: Written, options: &WriteOptions) -> Result<Written, Error> {
-        let is_settled = written.copies > 1 || options.copies.wanted > 1;
-        let copies = async { if is_settled { Some(written.copies) } else { self.blobs.replicate(written.blob, written.version).await } };
-        let ((), copies) = join(self.make_visible(bucket, written.blob, options), copies).await;
-        Ok(Written { copies: copies.ok_or(Error::Unreplicated)?, ..written })
+        join(self.make_visible(bucket, written.blob, options), self.blobs.await_second_copy(written, options)).await.1
     }
 
     /// Waits for the live members if the client asks for that. Reads in a strong bucket see the write anyway.

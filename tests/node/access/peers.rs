@@ -28,7 +28,7 @@ fn equal_nodes_wait_for_each_other_and_an_emptied_one_comes_back_without_a_comma
     nodes.push(peers.start(1));
     await_whole(&nodes);
     assert_eq!(nodes[0].ask(ROOT, "PUT", "/app/a").status, 201);
-    let blob = nodes[0].upload("a.txt?copies=2", b"kept");
+    let blob = nodes[0].upload("a.txt", b"kept");
 
     let old_id = nodes[0].id().to_owned();
     nodes[0].lose_disk();

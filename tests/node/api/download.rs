@@ -194,7 +194,7 @@ fn a_download_through_a_node_without_the_bytes_says_where_they_came_from() {
     source.restart_with(&["--no-bootstrap", "--advertise", &relay.url]);
     source.introduce(&through);
     let bytes = noise(16 << 20, 8);
-    let path = path_of(&source.put("/large.bin", &bytes));
+    let path = path_of(&source.put("/large.bin?copies=1", &bytes));
     eventually("the bytes are on their way", || relay.is_holding());
     // The node fetches the bytes when the record arrives, but shows the record only when it is on disk.
     eventually("the record is on disk", || through.head(&path).status == 200);

@@ -44,7 +44,7 @@ fn with_sole_copy(log: &Path, bytes: &[u8]) -> (Node, Node, Middleman, String) {
     source.server.kill();
     source.restart_with(&["--no-bootstrap", "--advertise", &relay.url]);
     source.introduce(&peer);
-    let path = source.upload("large.bin", bytes);
+    let path = source.upload("large.bin?copies=1", bytes);
     eventually("the bytes are on their way", || relay.is_holding());
     (source, peer, relay, path)
 }
