@@ -86,7 +86,7 @@ class Pod(Member):
         expect(Path(variables["GOSSIP_CDN_DATA"]).is_relative_to(container["volumeMounts"][0]["mountPath"]), "the data is on no volume")
         self.environment = variables | {"PATH": os.environ["PATH"], "GOSSIP_CDN_DATA": self.data}
         self.root_key = variables["GOSSIP_CDN_ROOT_KEY"], variables["GOSSIP_CDN_ROOT_SECRET"]
-        self.bearer, self.authority = ":".join(self.root_key), f"{self.host.address}:{container['ports'][0]['containerPort']}"
+        self.authority = f"{self.host.address}:{container['ports'][0]['containerPort']}"
         self.probe = container["readinessProbe"]["httpGet"]["path"]
         self.dns_name = f"{spec['hostname']}.{spec['subdomain']}.{NAMESPACE}.svc.cluster.local"
         self.launch(container["args"])

@@ -73,8 +73,13 @@ class Member(harness.Node):
         draft.write_text(f"{offset:+}\n")
         draft.replace(self._clock)
 
+    def set_root_key(self, key):
+        """Call it while the node is stopped."""
+        self.root_key = key
+        self.environment |= self._key_variables()
+
     def client(self, timeout=30):
-        return Client(self.authority, timeout)
+        return Client(self.authority, timeout, self.root_key)
 
     def command(self, *words, **variables):
         """The command runs on another host, where it would not find the admin key by itself."""

@@ -1,6 +1,9 @@
-"""Checks that no node is special: equal nodes form one network, and any of them can be lost."""
+"""Checks that no node is special: equal nodes form one network, and any of them can be lost. Needs Pebble."""
 
+import base64
+import hashlib
 import itertools
+import os
 import random
 import shutil
 import signal
@@ -9,6 +12,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from authority import Authority, public_key
+from client import KEY, SECRET, Client
 from cluster import Cluster, Member, argument_parser, wait_until
 from harness import Failure, expect, make_equal, now
 from names import Names
@@ -202,39 +207,114 @@ def each_zone_lost(cluster, *_):
                 wait_until(f"{node.start()} is ready", lambda: is_ready(node))
 
 
+def await_new_tls_keys(nodes, name, old=frozenset()):
+    """The keys may differ, because a node orders its own certificate while the others restart."""
+
+    def new_keys():
+        keys = {public_key(node.authority, name) for node in nodes}
+        return keys.isdisjoint({None, *old}) and keys
+
+    return wait_until("all nodes show new TLS keys", new_keys)
+
+
+def replace_secrets(nodes, old_secret, client):
+    """Steps 2 and 5 of "If a machine is stolen"."""
+    make_equal(nodes)
+    for remembered in old_secret, "":
+        for node in nodes:
+            node.stop(signal.SIGTERM)
+            node.set_root_key(("root", "the secret after the theft"))
+            node.environment["GOSSIP_CDN_OLD_SECRET"] = remembered
+            wait_until(f"{node.start()} is ready", lambda: is_ready(node))
+            client.await_writes()
+
+
+def assert_locked_out(thief, nodes, keys, client):
+    """The thief has the folder and the settings of a node, and these keys."""
+    thief.start()
+    wait_until("the thief is refused", lambda: thief.status()["refusals"])
+    client.await_writes(30)
+    expect(thief.client().s3("GET", client.acknowledged[-1]).status != 200, "the thief reads new data")
+    for node, key in itertools.product(nodes, keys):
+        expect(Client(node.authority, 10, key).native("GET", "/blobs").status == 401, f"{node} accepts the stolen key {key[0]}")
+    thief.destroy()
+    assert_accepts_nothing(thief.start())
+    expect(all(thief.url not in str(node.ask("GET", "/members")) for node in nodes), "the thief is a member")
+    thief.kill()
+
+
 @case(3)
-def theft(cluster, network, _):
-    """The steps of "If a machine is stolen" in docs/running.md."""
-    nodes, thief = cluster.start().nodes, Member(3, *network.add_hosts(1), cluster.nodes[0].binary, cluster.folder)
-    ballast = random.randbytes(64 * MIB)
-    expect(nodes[0].client().s3("PUT", "ballast", ballast).status == 200, "the upload failed")
-    wait_until("the copies are made", lambda: all(node.has_repaired() for node in nodes))
-    thief.environment, received = dict(nodes[2].environment), [node.received_bytes() for node in nodes]
-    with SteadyClient(nodes) as client:
-        nodes[2].stop()
-        subprocess.run(["cp", "-a", nodes[2].data, thief.data], check=True)
-        nodes[2].start()
-        make_equal(nodes)
-        for old_secret in thief.environment["GOSSIP_CDN_SECRET"], "":
-            for node in nodes:
-                node.stop(signal.SIGTERM)
-                node.environment["GOSSIP_CDN_OLD_SECRET"] = old_secret
-                wait_until(f"{node.start()} is ready", lambda: is_ready(node))
-                client.await_writes()
-        most = max(node.received_bytes() - before for node, before in zip(nodes, received))
-        expect(most < len(ballast), f"a node has received {most} bytes")
-        thief.start()
-        wait_until("the thief is refused", lambda: len(thief.status()["refusals"]) >= 2)
-        client.await_writes(30)
-        expect(thief.client().s3("GET", client.acknowledged[-1]).status != 200, "the thief reads new data")
-        thief.destroy()
-        assert_accepts_nothing(thief.start())
-        expect(all(thief.url not in str(node.ask("GET", "/members")) for node in nodes), "the thief is a member")
-        thief.kill()
-        nodes[0].destroy()
-        nodes[0].start()
-        await_one_network(cluster)
-    return f"{len(client.acknowledged)} writes kept"
+def theft(cluster, network, names):
+    """All steps of "If a machine is stolen" in docs/running.md. The machine is gone, and another one replaces it."""
+    nodes, stolen, site = cluster.nodes, cluster.nodes[2], "www.example.test"
+    thief, spare = (Member(number, host, stolen.binary, cluster.folder) for number, host in enumerate(network.add_hosts(2), 3))
+    names[site] = nodes[0].host.address
+    with Authority(cluster.folder) as authority:
+        for node in *nodes, spare:
+            authority.serve(node)
+        cluster.start()
+        (cluster.folder / "site").mkdir()
+        (cluster.folder / "site" / "index.html").write_text("Hello")
+        nodes[0].output("publish", cluster.folder / "site", "www", "--domain", site)
+        ballast, issued = random.randbytes(64 * MIB), nodes[0].ask("POST", "/-/keys", {"may": ["admin"]})
+        expect(nodes[0].client().s3("PUT", "ballast", ballast).status == 200, "the upload failed")
+        wait_until("the copies are made", lambda: all(node.has_repaired() for node in nodes))
+        keys, tls_keys = [stolen.root_key, stolen.admin_key(), (issued["id"], issued["secret"])], await_new_tls_keys(nodes, site)
+        received, stolen_id = [node.received_bytes() for node in nodes], stolen.status()["id"]
+        with SteadyClient(nodes) as client:
+            client.await_writes()
+            nodes.pop().stop()
+            stolen.data.rename(thief.data)
+            thief.environment = stolen.environment
+            nodes[0].output("member", "expel", stolen_id, "--yes")
+            replace_secrets(nodes, stolen.environment["GOSSIP_CDN_SECRET"], client)
+            await_new_tls_keys(nodes, site, tls_keys)
+            most = max(node.received_bytes() - before for node, before in zip(nodes, received))
+            expect(most < len(ballast), f"a node has received {most} bytes")
+            issued = nodes[0].ask("POST", "/-/keys", {"may": ["read"]})
+            application = Client(nodes[1].authority, 10, (issued["id"], issued["secret"]))
+            wait_until("a new key works", lambda: application.s3("GET", "first").status == 200)
+            assert_locked_out(thief, nodes, keys, client)
+            spare.root_key, spare.environment = nodes[0].root_key, dict(nodes[0].environment)
+            nodes.append(spare.start())
+            await_one_network(cluster)
+            nodes[0].destroy()
+            nodes[0].start()
+            await_one_network(cluster)
+            await_new_tls_keys(nodes, site, tls_keys)
+    return f"{client}; the nodes that stayed received at most {most / MIB:.1f} MiB"
+
+
+@case(3)
+def stolen_root_key(cluster, network, _):
+    """Somebody on another machine has the root key, and nothing else."""
+    nodes, (host,) = cluster.start().nodes, network.add_hosts(1)
+    node, client, content = nodes[0], nodes[0].client(), random.randbytes(2 * MIB)
+    client.s3("DELETE")
+    expect(client.s3("PUT", headers={"x-amz-bucket-object-lock-enabled": "true"}).status == 200, "no bucket with locks")
+    lock = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"}
+    digest = {"content-md5": base64.b64encode(hashlib.md5(content).digest()).decode()}
+    version = client.s3("PUT", "locked", content, lock | digest).headers["x-amz-version-id"]
+    wait_until("all nodes have a copy", lambda: all(node.placement()["kept"] == 1 for node in nodes))
+    issued, other, home = node.ask("POST", "/-/keys", {"may": ["read"]}), nodes[1].status()["id"], cluster.folder / "intruder"
+    home.mkdir()
+    environment = {"PATH": os.environ["PATH"], "HOME": home, "GOSSIP_CDN_ROOT_KEY": KEY, "GOSSIP_CDN_ROOT_SECRET": SECRET}
+
+    def attempt(*words):
+        return subprocess.run(host.command(node.binary, *words), capture_output=True, text=True, env=environment, timeout=60)
+
+    for words in ["--join", node.url, "--no-vote"], ["--peers", node.authority]:
+        expect("GOSSIP_CDN_SECRET" in attempt("node", "--data", home / "data", *words).stderr, f"a node starts with {words}")
+    commands = ["secret", "invite", "invite --owner ada", f"backup {home}/backup", "data settings copies=1", "data recover --yes"]
+    commands += [f"member {words}" for words in ("drain --force", f"forget {other} --yes", f"expel {other} --yes")]
+    for command in [*commands, f"member introduce http://{host.address}:7701"]:
+        ended = attempt(*command.split(), "--node", node.url)
+        expect(ended.returncode != 0 and "admin key" in ended.stderr, f"{command}: {ended.stdout}{ended.stderr}")
+    listed = attempt("key", "ls", "--json", "--node", node.url).stdout
+    expect(issued["id"] in listed and issued["secret"] not in listed, f"the list of keys is {listed}")
+    deleted = client.s3("DELETE", "locked", query={"versionId": version}, headers={"x-amz-bypass-governance-retention": "true"})
+    expect((deleted.status, client.s3("DELETE").status) == (403, 409), "the version or its bucket was deleted")
+    expect(cluster.is_whole() and all(node.placement()["kept"] == 1 for node in nodes), "the members or the copies have changed")
 
 
 def run(name, network, names, binary):

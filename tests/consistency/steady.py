@@ -4,6 +4,7 @@ import itertools
 import random
 import threading
 import time
+from urllib.parse import urlsplit
 
 from client import BUCKET
 from cluster import wait_until
@@ -20,10 +21,14 @@ def content_of(key):
 
 
 class SteadyClient:
-    """While it runs, a node may refuse a request, but never deny what was acknowledged. At the end all nodes have it all."""
+    """While it runs, a node may refuse a request, but never deny what was acknowledged. At the end all nodes have it all.
+
+    It writes objects, and loose blobs. A node may hear of a loose blob late, so only the end checks those.
+    `nodes` may lose members while it runs.
+    """
 
     def __init__(self, nodes):
-        self.nodes, self.acknowledged, self.wrong, self._has_ended = nodes, [], [], False
+        self.nodes, self.acknowledged, self.blobs, self.wrong, self._has_ended = nodes, [], {}, [], False
         self._threads = [threading.Thread(target=self._run, args=[node], daemon=True) for node in nodes]
 
     def __enter__(self):
@@ -41,11 +46,23 @@ class SteadyClient:
             for node in self.nodes:
                 client = node.client()
                 lost = [key for key in self.acknowledged if client.s3("GET", key).body != content_of(key)]
+                lost += [path for path, key in self.blobs.items() if client.native("GET", path).body != content_of(key)]
                 expect(not lost, f"{node} lacks {lost}")
+
+    def __str__(self):
+        return f"{len(self.acknowledged)} objects and {len(self.blobs)} loose blobs kept"
 
     def await_writes(self, count=10):
         enough = len(self.acknowledged) + count
         wait_until("writes are acknowledged", lambda: len(self.acknowledged) >= enough)
+
+    def upload_blob(self, node, key):
+        client = node.client(10)
+        answer = client.native("PUT", "/", content_of(key))
+        client.close()
+        if answer.status == 201:
+            self.blobs[urlsplit(answer.headers["location"]).path] = key
+        return answer.status == 201
 
     def _write(self, client, key):
         status = client.s3("PUT", key, content_of(key)).status
@@ -53,16 +70,18 @@ class SteadyClient:
         return status == 200
 
     def _run(self, node):
-        for number in itertools.takewhile(lambda _: not self._has_ended, itertools.count()):
+        for number in itertools.takewhile(lambda _: not self._has_ended and node in self.nodes, itertools.count()):
             client, key = node.client(10), random.choice(self.acknowledged)
             self._write(client, f"at{node.number}-{number}")
+            self.upload_blob(node, f"loose{node.number}-{number}")
             checks = {
                 key: (client.s3("GET", key), content_of(key)),
                 "the listing": (client.s3("GET", query={"prefix": "first"}), b"<Key>first</Key>"),
-                "the buckets": (client.send("GET", "/-/buckets", headers={"authorization": f"Bearer {node.bearer}"}), BUCKET.encode()),
+                "the buckets": (client.native("GET", "/-/buckets"), BUCKET.encode()),
             }
             for what, (answer, expected) in checks.items():
-                if answer.status not in (503, NOT_SENT, NO_ANSWER) and (answer.status != 200 or expected not in answer.body):
+                # The answer may be from a node that has restarted with another root key.
+                if client.key == node.root_key and answer.status not in (503, NOT_SENT, NO_ANSWER) and (answer.status != 200 or expected not in answer.body):
                     self.wrong.append(f"{what} at {node}: {answer.status} {answer.body[:200]}")
             client.close()
             time.sleep(0.1)
@@ -73,6 +92,7 @@ def replace_each(nodes, rounds, is_ready=is_ready):
     seconds = []
     with SteadyClient(nodes) as client:
         for node in nodes * rounds:
+            wait_until("a last blob is acknowledged", lambda: client.upload_blob(node, f"last{len(seconds)}0"))
             node.destroy()
             client.await_writes()
             began = time.monotonic()
@@ -84,4 +104,4 @@ def replace_each(nodes, rounds, is_ready=is_ready):
         voters = [member for member in node.ask("GET", "/members")["members"] if member["voter"]]
         expect(len(rows) == len(nodes) and all("alive" in row for row in rows), f"{node} lists {rows}")
         expect([member["state"] for member in voters] == ["alive"] * len(nodes), f"the voters at {node} are {voters}")
-    return f"{len(seconds)} nodes replaced, each ready after at most {max(seconds):.0f} s; {len(client.acknowledged)} writes kept"
+    return f"{len(seconds)} nodes replaced, each ready after at most {max(seconds):.0f} s; {client}"
