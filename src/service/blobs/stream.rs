@@ -1,12 +1,11 @@
 //! Streams a payload (a blob's content) to a client in chunks.
 //!
-//! 1. Memory does not grow with the payload. Each reader has at most two chunks in flight. Chunks start small and grow
-//!    while the reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk.
-//!    Chunks from this node's disk share [`BUDGET`] until they are sent. A reader that finds it used up gets a small
-//!    chunk, so many slow readers take little memory. Chunks from other nodes are read ahead, within a budget of their
-//!    own.
+//! 1. Memory does not grow with the payload. Each reader has one chunk in flight. Chunks start small and grow while the
+//!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. Chunks from
+//!    this node's disk share [`BUDGET`] until they are sent. A reader that finds it used up gets a small chunk, so many
+//!    slow readers take little memory. Chunks from other nodes are read ahead, within a budget of their own.
 //! 2. Data in the page cache is read on the HTTP worker thread, if the store knows its checksums. Data that has to come
-//!    from a disk, or has to be hashed, is read on the blocking thread pool, while the previous chunk is sent.
+//!    from a disk, or has to be hashed, is read on the blocking thread pool.
 //! 3. The store verifies all bytes before they are sent. If they are corrupt, the payload is fetched from another node,
 //!    and the response continues at the same offset.
 //! 4. A body has exactly the announced length, or it ends with an error that closes the connection.
@@ -19,7 +18,7 @@ use futures_util::{Stream, stream};
 use gossip_cdn_runtime::peers::RemoteReader;
 use gossip_cdn_store::{Arriving, FileReader, ReadError};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::spawn_blocking;
 
 use super::open::Wanted;
 
@@ -76,50 +75,21 @@ struct Reader {
     offset: u64,
     end: u64,
     chunk: u64,
-    /// The chunk at `offset`, if it is being read already.
-    ahead: Option<JoinHandle<Result<Bytes, ReadError>>>,
 }
 
 /// The bytes of a part of a payload.
 pub(super) fn read(source: Source, part: Range<u64>) -> impl Stream<Item = io::Result<Bytes>> + use<> {
-    let reader = Reader { source, offset: part.start, end: part.end, chunk: FIRST_CHUNK, ahead: None };
+    let reader = Reader { source, offset: part.start, end: part.end, chunk: FIRST_CHUNK };
     stream::try_unfold(reader, |mut reader| async move {
         if reader.offset >= reader.end {
             return Ok(None);
         }
-        let chunk = reader.next_reading_ahead(&BUDGET).await?;
+        let chunk = reader.next_within(&BUDGET).await?;
         Ok(Some((chunk, reader)))
     })
 }
 
 impl Reader {
-    /// The next chunk. If that has come from the blocking pool, the pool begins with the one after it.
-    async fn next_reading_ahead(&mut self, budget: &'static Semaphore) -> io::Result<Bytes> {
-        let bytes = match self.take_ahead().await {
-            Some(bytes) => bytes,
-            None => self.next_within(budget).await?,
-        };
-        if bytes.len() as u64 == MAX_CHUNK {
-            self.ahead = self.read_ahead(budget);
-        }
-        Ok(bytes)
-    }
-
-    /// Begins to read the chunk at `offset` from this node's disk, if there is one and `budget` has room for it.
-    fn read_ahead(&self, budget: &'static Semaphore) -> Option<JoinHandle<Result<Bytes, ReadError>>> {
-        let Source::File(file, _) = &self.source else { return None };
-        let (offset, length) = (self.offset, self.length(self.end).ok().filter(|_| self.source.is_on_disk())?);
-        let (file, permit) = (file.clone(), budget.try_acquire_many(u32::try_from(length).ok()?).ok()?);
-        Some(spawn_blocking(move || Ok(Bytes::from_owner(Counted { bytes: file.read(offset, length)?, _permit: permit }))))
-    }
-
-    /// The chunk that was read ahead. An error is left to the ordinary read, which meets it again and handles it.
-    async fn take_ahead(&mut self) -> Option<Bytes> {
-        let bytes = self.ahead.take()?.await.ok()?.ok()?;
-        self.offset += bytes.len() as u64;
-        Some(bytes)
-    }
-
     /// The next chunk. It is a small one if `budget` has no room for a larger one.
     async fn next_within(&mut self, budget: &'static Semaphore) -> io::Result<Bytes> {
         let length = self.chunk.min(self.end - self.offset);
@@ -220,23 +190,11 @@ mod tests {
     async fn chunks_are_small_while_unsent_ones_use_up_the_budget() {
         static TIGHT: Semaphore = Semaphore::const_new(64 << 10);
         let (file, bytes) = file(1 << 20).await;
-        let mut reader = Reader { source: file, offset: 0, end: 1 << 20, chunk: FIRST_CHUNK, ahead: None };
+        let mut reader = Reader { source: file, offset: 0, end: 1 << 20, chunk: FIRST_CHUNK };
         let (unsent, small) = (reader.next_within(&TIGHT).await.unwrap(), reader.next_within(&TIGHT).await.unwrap());
         assert!(unsent == bytes[..64 << 10] && small == bytes[64 << 10..96 << 10]);
         drop(unsent);
         assert_eq!(reader.next_within(&TIGHT).await.unwrap().len(), 64 << 10);
-    }
-
-    #[tokio::test]
-    async fn a_chunk_is_read_ahead_only_within_the_budget() {
-        static TWO_CHUNKS: Semaphore = Semaphore::const_new(2 << 20);
-        let (file, bytes) = file(5 << 20).await;
-        let mut reader = Reader { source: file, offset: 1 << 20, end: 5 << 20, chunk: MAX_CHUNK, ahead: None };
-        let first = reader.next_reading_ahead(&TWO_CHUNKS).await.unwrap();
-        assert!(reader.ahead.is_some() && TWO_CHUNKS.available_permits() == 0);
-        let second = reader.next_reading_ahead(&TWO_CHUNKS).await.unwrap();
-        assert!(reader.ahead.is_none() && [first, second].concat() == bytes[1 << 20..3 << 20]);
-        assert_eq!(TWO_CHUNKS.available_permits(), 2 << 20);
     }
 
     #[tokio::test]
