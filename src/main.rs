@@ -163,7 +163,7 @@ fn bootstrap(config: BootstrapConfig) -> i32 {
 }
 
 fn demo(config: DemoConfig) -> i32 {
-    let origin = config.cached().map(|origin| origin.url);
+    let origin = config.cached().cloned();
     let announce = |demo: &daemon::RunningDemo| {
         let mut text = format!("listening on http://{} bootstrap\n", demo.bootstrap.address);
         for node in &demo.nodes {
@@ -179,7 +179,7 @@ fn demo(config: DemoConfig) -> i32 {
         if let Some((origin, node)) = origin.zip(demo.nodes.first()) {
             let (url, node) = (format!("http://{}:{}/", DemoConfig::CACHED_NAME, node.address.port()), node.address);
             text.push_str(&format!(
-                "\nAll nodes are one cache in front of {origin}. Try this twice with the path of a file, and look at Cache-Status:\n  curl -I {url}\n\
+                "\nAll nodes are one cache in front of {origin}. Try this twice with the path of a file, and look at Cache-Status:\n  curl -s -o /dev/null -D - {url}\n\
                  Then empty the cache:\n  gossip-cdn purge {url} --prefix --node http://{node}\n"
             ));
         }
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn every_flag_of_a_node_has_a_heading() {
         for flag in Cli::command().find_subcommand("node").unwrap().get_arguments() {
-            assert!(flag.get_help_heading().is_some(), "{}", flag.get_id());
+            assert!(flag.get_help_heading().is_some() || flag.is_hide_set(), "{}", flag.get_id());
         }
     }
 

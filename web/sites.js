@@ -29,15 +29,16 @@ export function sitesView(place) {
   return () => clearInterval(timer);
 }
 
-function card({ name, bucket, origin }) {
+function card({ name, bucket, origin, redirects_to: mainName }) {
   const [numbers, history] = [h('div'), h('div')];
-  const source = bucket ? [texts.serves, ' ', h('a', { href: folderLink(bucket, '') }, bucket)] : texts.caches(tame(origin));
+  const files = bucket && [texts.serves, ' ', h('a', { href: folderLink(bucket, '') }, bucket), origin && '. '];
+  const source = mainName ? texts.redirects(tame(mainName)) : [files, origin && texts.caches(tame(origin))];
   const element = h('section', { className: 'card site' }, h('h2', null, tame(name)), h('p', { className: 'soft' }, source), numbers, history, origin && may('write', name) ? purgeForm(name) : null);
   let serial = null;
   const update = ({ minutes }) => {
     show(numbers, traffic(minutes));
     // A bucket that is served without releases has no head.
-    if (bucket) read(`/-/buckets/${bucket}/-/head`).then((head) => { if (head.serial !== serial) show(history, releases(bucket, head)); ({ serial } = head); }, () => {});
+    if (bucket && !name.startsWith('*')) read(`/-/buckets/${bucket}/-/head`).then((head) => { if (head.serial !== serial) show(history, releases(bucket, head)); ({ serial } = head); }, () => {});
   };
   return { element, update };
 }

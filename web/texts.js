@@ -129,8 +129,8 @@ export const risk = {
 export const sites = {
   title: 'Sites', lead: 'The host names that this node serves, with its own traffic in the last hour.',
   none: 'No sites yet.',
-  first: [['Publish a site', 'gossip-cdn publish dist/ blog --domain www.example.org'], ['Cache a server', 'gossip-cdn node --closed --origin www.example.org=https://origin.example.org']],
-  serves: 'Serves the bucket', caches: (origin) => `Caches ${origin}`,
+  first: [['Publish a site', 'gossip-cdn publish dist/ blog --domain www.example.org'], ['Cache a server', 'gossip-cdn site create shop --domain shop.example.org --origin https://origin.example.org']],
+  serves: 'Serves the bucket', caches: (origin) => `Caches ${origin}`, redirects: (name) => `Redirects to ${name}`,
   requests: 'Requests', sent: 'Sent', hitRate: 'Hit rate',
   release: (number, original) => `Release ${number}${original ? `, a rollback to ${original}` : ''}`, live: 'live', rollBack: 'Roll back',
   path: 'Path or URL', below: 'Include everything with this prefix', purge: 'Purge',

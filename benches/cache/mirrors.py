@@ -13,8 +13,8 @@ CONTROL = "Package: greeting\nVersion: 1\nArchitecture: all\nMaintainer: nobody\
 
 
 class Mirrors(Nodes):
-    def serves(self):
-        return "--mirror", f"{NAME}=http://{self.origin}"
+    def site(self):
+        return "preset = 'mirror'\n" + super().site()
 
 
 def run(*command):

@@ -87,7 +87,7 @@ class Server:
     def nginx(self, http, server, workers="auto", listen=""):
         paths = "".join(f"{kind}_temp_path {self.folder}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         (self.folder / "nginx.conf").write_text(
-            f"daemon off; worker_processes {workers}; pid {self.folder}/pid; events {{ worker_connections 1000; }}"
+            f"daemon off; worker_processes {workers}; pid {self.folder}/pid; events {{ worker_connections 8000; }}"
             f"http {{ {paths} sendfile on; keepalive_requests 100000000; access_log off; {http}"
             f"server {{ listen 127.0.0.1:{self.ports[0]} {listen}; {server} }} }}"
         )
@@ -167,10 +167,10 @@ class Nginx(Cache):
 
 
 class Varnish(Cache):
-    name = "Varnish"
+    name, memory = "Varnish", "2g"
 
     def start(self):
-        flags = "-F", "-j", "none", "-n", self.folder, "-s", "malloc,2g", "-b", self.origin
+        flags = "-F", "-j", "none", "-n", self.folder, "-s", f"malloc,{self.memory}", "-b", self.origin
         self.spawn("varnishd", "-a", f"127.0.0.1:{self.ports[0]}", *flags, stderr=subprocess.DEVNULL)
 
 
@@ -190,14 +190,20 @@ class Nodes(Cache):
             node.start()
         wait_until("the nodes are ready", lambda: all(node.request("GET", "/readyz", check=False).status == 200 for node in self.members))
         wait_until("the nodes know each other", lambda: all(node.status()["live_members"] == self.count for node in self.members))
+        self.create_site()
 
     def member(self, number):
-        flags = "--log", "error", *self.serves(), *self.options
+        flags = "--log", "error", *self.options
         listen = f"127.0.0.1:{self.ports[number]}"
         return Node(self.binary, self.folder / str(number), *flags, listen=listen, root_key=KEY.split(":"))
 
-    def serves(self):
-        return "--origin", f"{NAME}=http://{self.origin}"
+    def create_site(self):
+        file = self.folder / "site.toml"
+        file.write_text(self.site())
+        self.members[0].output("site", "apply", "site", file)
+
+    def site(self):
+        return f"domains = ['{NAME}']\norigins.app.urls = ['http://{self.origin}']\n[[rules]]\npath = '/*'\norigin = 'app'\n"
 
     def stop(self):
         for node in self.members:

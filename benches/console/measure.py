@@ -33,8 +33,8 @@ class Console(OneNode):
     def __init__(self):
         self.options = ()
 
-    def serves(self):
-        return ()
+    def create_site(self):
+        """It needs none."""
 
     def start(self):
         super().start()

@@ -28,8 +28,8 @@ class Site(Nodes):
         self.options = "--tls-cert", certificate, "--tls-key", key
         super().start()
 
-    def serves(self):
-        return ()
+    def create_site(self):
+        """The first release does that."""
 
     def command(self, number, *words):
         """Starts a command that the caller may kill."""

@@ -71,7 +71,7 @@ impl Request {
         if head.status.as_u16() < 400 {
             self.invalidate().await;
         }
-        let name = &self.origin.name;
+        let name = &self.url.name;
         let targets = match storing::invalidated_groups(&head.headers).filter(|groups| groups.len() <= MAX_GROUPS) {
             Some(groups) => groups.iter().map(|group| PurgeTarget::group(name, group)).collect(),
             // Purging too much is safe, and purging too little is not.

@@ -2,10 +2,10 @@
 //!
 //! 1. The results are items of the cache, found by an id that only the same plain bytes have. Until they exist, the plain
 //!    bytes go out, and are collected on their way.
-//! 2. One body is compressed at a time, and those that wait have a bounded size.
+//! 2. One body is compressed at a time, and those that wait have a bounded size, which is shared out by address.
 //! 3. A range is always one of the plain bytes.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::io::Write as _;
 use std::sync::Arc;
 
@@ -16,6 +16,8 @@ use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};
 use gossip_cdn_protocol::{ContentHash, NodeId};
+use gossip_cdn_server::pool::{Client, Permit, Pool};
+use gossip_cdn_server::request::sender_of;
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use tokio::sync::Semaphore;
@@ -26,7 +28,9 @@ use crate::rules::codings::{self, Coding};
 use crate::{Cache, Worker};
 
 /// The most bytes of the bodies that are being collected, or wait to be compressed.
-const MAX_PENDING: u64 = 64 << 20;
+const MAX_PENDING: usize = 64 << 20;
+/// A body counts with at least so many bytes, which bounds their number.
+const LEAST_PENDING: usize = 16 << 10;
 /// Up to this size, in bytes, brotli uses its best quality, which takes about two seconds for each megabyte.
 const MAX_FOR_BEST: usize = 2 << 20;
 
@@ -38,8 +42,9 @@ pub struct Content(pub(crate) Id, pub(crate) u64);
 pub(crate) struct Compression {
     /// The popular results. An empty one means that compressing has gained nothing.
     hot: quick_cache::sync::Cache<Id, Bytes, ByLength>,
-    /// The sizes of the bodies that are being collected or compressed.
-    pending: Mutex<HashMap<Id, u64>>,
+    /// The bodies that are being collected or compressed.
+    pending: Mutex<HashSet<Id>>,
+    room: Pool,
     turn: Semaphore,
 }
 
@@ -51,6 +56,7 @@ struct Job {
     cache: Arc<Cache>,
     id: Id,
     plain: Vec<u8>,
+    _room: Permit,
 }
 
 impl Content {
@@ -71,7 +77,7 @@ impl Compression {
     pub(crate) fn new(memory: usize) -> Self {
         // Few shards, because a result must fit into its shard.
         let hot = quick_cache::sync::Cache::with_weighter(64, memory as u64, ByLength);
-        Self { hot, pending: Mutex::default(), turn: Semaphore::new(1) }
+        Self { hot, pending: Mutex::default(), room: Pool::new(MAX_PENDING), turn: Semaphore::new(1) }
     }
 }
 
@@ -94,7 +100,7 @@ impl Worker {
                 Some(bytes) => return encoded(response, coding, BoxBody::new(bytes)),
                 None if request.method() == Method::HEAD => {}
                 None => {
-                    if let Some(job) = Job::admit(&self.cache, content) {
+                    if let Some(job) = Job::admit(&self.cache, content, Client::at(sender_of(request).address)) {
                         return response.map_body(|_, body| self.collecting(body, job));
                     }
                 }
@@ -163,10 +169,25 @@ impl Cache {
 
 impl Job {
     /// `None` if that body is pending already, or too many are.
-    fn admit(cache: &Arc<Cache>, Content(id, length): Content) -> Option<Self> {
-        let mut pending = cache.compression.pending.lock();
-        let has_room = !pending.contains_key(&id) && pending.len() < 4096 && pending.values().sum::<u64>() + length <= MAX_PENDING;
-        has_room.then(|| pending.insert(id, length)).map(|_| Self { cache: Arc::clone(cache), id, plain: Vec::new() })
+    fn admit(cache: &Arc<Cache>, Content(id, length): Content, client: Client) -> Option<Self> {
+        let room = cache.compression.room.take(client, usize::try_from(length).ok()?.max(LEAST_PENDING))?;
+        let is_new = cache.compression.pending.lock().insert(id);
+        is_new.then(|| Self { cache: Arc::clone(cache), id, plain: Vec::new(), _room: room })
+    }
+
+    /// The result in one coding; empty if that gains nothing. A query makes any URL new, so the same bytes may have
+    /// been compressed under another id.
+    fn result(&self, coding: Coding) -> Bytes {
+        let entries = &self.cache.entries;
+        let by_content = Id::of([&self.plain]);
+        let id = by_content.part(coding.number());
+        entries.disk.get(id).unwrap_or_else(|| {
+            let bytes = Bytes::from(coding.encode(&self.plain).ok().filter(|bytes| bytes.len() < self.plain.len()).unwrap_or_default());
+            if by_content != self.id {
+                entries.disk.put(id, &bytes, entries.allowance());
+            }
+            bytes
+        })
     }
 
     async fn run(self, node: NodeId) {
@@ -177,8 +198,7 @@ impl Job {
             purges.keep_folder(node);
             // gzip is ready in a moment.
             for coding in Coding::ALL.into_iter().rev() {
-                let smaller = coding.encode(&self.plain).ok().filter(|bytes| bytes.len() < self.plain.len());
-                let (id, bytes) = (self.id.part(coding.number()), Bytes::from(smaller.unwrap_or_default()));
+                let (id, bytes) = (self.id.part(coding.number()), self.result(coding));
                 entries.disk.put(id, &bytes, entries.allowance());
                 // A result that is kept nowhere would be made again for every request.
                 compression.hot.insert(id, bytes);

@@ -4,14 +4,15 @@
 //! 2. A request that may log in its connection gets a new one, which is closed after the response. It is not kept for
 //!    the client's next request either, because the client may be a proxy with many users.
 //! 3. The certificate of an origin may be valid for the public name, or for the name in the origin's URL.
+//! 4. No connection gets a request after [`MAX_AGE`], so a new address in DNS is used by then.
+//! 5. A write gets a connection that is new or has barely been idle, because it cannot be repeated if that is closed.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
 use gossip_cdn_platform::tls;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -22,18 +23,25 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio::time::Instant;
 
 use crate::origins::Origin;
-use crate::rules::forwarding;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an idle connection is kept. Apache and Node.js close theirs after five seconds.
 const KEPT: Duration = Duration::from_secs(4);
+/// The same for the connections of writes. gunicorn closes its own after two seconds.
+const KEPT_FOR_WRITES: Duration = Duration::from_millis(500);
+/// After this time all pools are replaced.
+const MAX_AGE: Duration = Duration::from_secs(30);
+/// With so many pools they are replaced too. Visitors can choose the names of previews.
+const MAX_POOLS: usize = 1024;
 /// The most bytes that are buffered for a connection, and so the largest headers of a response.
-const BUFFER: usize = 128 << 10;
+const BUFFER: usize = 64 << 10;
 
 /// The body of a request to an origin.
 pub(crate) type Outgoing = UnsyncBoxBody<Bytes, io::Error>;
@@ -43,15 +51,36 @@ type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 /// The connections of one thread.
 pub(crate) struct Connections {
     authorities: Arc<RootCertStore>,
-    /// By the public names of the origins.
-    clients: RefCell<HashMap<String, Clients>>,
+    /// By the address of the origin, which its clients keep from being used again, and by the names.
+    clients: RefCell<HashMap<(*const Origin, Names), Clients>>,
+    /// When they were last replaced.
+    since: Cell<Instant>,
 }
 
-/// The HTTP clients for one origin.
+/// The names with which a request goes to an origin.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Names {
+    /// The name that the visitor has used.
+    pub(crate) public: String,
+    /// The value of `Host`; `None` for the name in the server's URL.
+    pub(crate) host: Option<String>,
+    /// The same for TLS.
+    pub(crate) tls: Option<String>,
+}
+
+/// Which connections a request may use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Reuse {
+    Any,
+    BarelyIdle,
+    Never,
+}
+
+/// The HTTP clients for one origin under one name.
 struct Clients {
-    origin: Weak<Origin>,
-    pooled: Client,
-    unpooled: Client,
+    _origin: Weak<Origin>,
+    /// By [`Reuse`].
+    all: [Client; 3],
 }
 
 /// Accepts a certificate from a trusted authority for the name that was sent, or for one of `names`.
@@ -62,44 +91,61 @@ struct Verifier {
     names: Vec<ServerName<'static>>,
 }
 
+/// The authorities in a PEM text; `None` if it has none, or one that is malformed.
+pub fn authorities_in(pem: &str) -> Option<RootCertStore> {
+    let mut authorities = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        authorities.add(certificate.ok()?).ok()?;
+    }
+    (!authorities.is_empty()).then_some(authorities)
+}
+
+impl Names {
+    /// Begins a request with this `Host`.
+    pub(crate) fn request(&self, method: &str, url: &str) -> http1::request::Builder {
+        let request = http1::Request::builder().method(method).uri(url);
+        // Without this header, the client sends the name in the URL.
+        self.host.iter().fold(request, |request, host| request.header(http1::header::HOST, host))
+    }
+}
+
 impl Connections {
     /// This blocks while it reads the authorities that the machine trusts.
     pub(crate) fn new() -> Self {
-        Self { authorities: Arc::new(tls::authorities_here()), clients: RefCell::default() }
+        Self { authorities: Arc::new(tls::authorities_here()), clients: RefCell::default(), since: Cell::new(Instant::now()) }
     }
 
-    /// The client that sends a request with those headers to an origin.
-    pub(crate) fn client(&self, origin: &Arc<Origin>, headers: &HeaderMap) -> Client {
+    /// The client that sends a request to an origin.
+    pub(crate) fn client(&self, origin: &Arc<Origin>, names: &Names, reuse: Reuse) -> Client {
         let mut all = self.clients.borrow_mut();
-        if all.get(&origin.name).is_none_or(|clients| clients.origin.as_ptr() != Arc::as_ptr(origin)) {
-            // The configuration may have changed.
-            all.retain(|name, clients| *name != origin.name && clients.origin.strong_count() > 0);
+        if self.since.get().elapsed() > MAX_AGE || all.len() >= MAX_POOLS {
+            all.clear();
+            self.since.set(Instant::now());
         }
-        let clients = all.entry(origin.name.clone()).or_insert_with(|| Clients::new(origin, self.connector(origin)));
-        if forwarding::may_bind_connection(headers) { clients.unpooled.clone() } else { clients.pooled.clone() }
+        let key = (Arc::as_ptr(origin), Names { host: None, ..names.clone() });
+        all.entry(key).or_insert_with(|| Clients::new(origin, &self.connector(origin, names))).all[reuse as usize].clone()
     }
 
-    fn connector(&self, origin: &Origin) -> Connector {
+    fn connector(&self, origin: &Origin, names: &Names) -> Connector {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
 
-        let public_name = origin.name.clone();
-        let sent_name: Arc<dyn ResolveServerName + Send + Sync> = if origin.config.is_mirror {
-            Arc::new(DefaultServerNameResolver::default())
-        } else {
-            Arc::new(move |_: &Uri| ServerName::try_from(public_name.clone()))
+        let sent_name: Arc<dyn ResolveServerName + Send + Sync> = match names.tls.clone() {
+            Some(name) => Arc::new(move |_: &Uri| ServerName::try_from(name.clone())),
+            None => Arc::new(DefaultServerNameResolver::default()),
         };
-        HttpsConnector::new(tcp, self.tls_config(origin), false, sent_name)
+        HttpsConnector::new(tcp, self.tls_config(origin, names), false, sent_name)
     }
 
-    fn tls_config(&self, origin: &Origin) -> ClientConfig {
-        let public_name = ServerName::try_from(origin.name.clone()).ok();
-        let own_name = origin.config.url.parse().ok().and_then(|url| DefaultServerNameResolver::default().resolve(&url).ok());
+    fn tls_config(&self, origin: &Origin, names: &Names) -> ClientConfig {
+        let public_name = ServerName::try_from(names.public.clone()).ok();
+        let own_name = origin.config.urls.iter().filter_map(|url| DefaultServerNameResolver::default().resolve(&url.parse().ok()?).ok());
+        let chosen = origin.config.ca.as_deref().map(|pem| Arc::new(authorities_in(pem).unwrap_or_else(RootCertStore::empty)));
         let provider = Arc::new(tls::provider());
         let verifier = Verifier {
-            authorities: Arc::clone(&self.authorities),
+            authorities: chosen.unwrap_or_else(|| Arc::clone(&self.authorities)),
             algorithms: provider.signature_verification_algorithms,
             names: public_name.into_iter().chain(own_name).collect(),
         };
@@ -115,12 +161,13 @@ impl Connections {
 }
 
 impl Clients {
-    fn new(origin: &Arc<Origin>, connector: Connector) -> Self {
+    fn new(origin: &Arc<Origin>, connector: &Connector) -> Self {
         let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(KEPT).http1_title_case_headers(true).http1_max_buf_size(BUFFER);
-        let pooled = builder.build(connector.clone());
-        let unpooled = builder.pool_max_idle_per_host(0).build(connector);
-        Self { origin: Arc::downgrade(origin), pooled, unpooled }
+        builder.pool_timer(TokioTimer::new()).http1_title_case_headers(true).http1_max_buf_size(BUFFER);
+        let any = builder.pool_idle_timeout(KEPT).build(connector.clone());
+        let barely_idle = builder.pool_idle_timeout(KEPT_FOR_WRITES).build(connector.clone());
+        let never = builder.pool_max_idle_per_host(0).build(connector.clone());
+        Self { _origin: Arc::downgrade(origin), all: [any, barely_idle, never] }
     }
 }
 

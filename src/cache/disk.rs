@@ -1,5 +1,5 @@
-//! Stores items by their ids in append-only files (segments), with an index in memory. All calls but [`Disk::contains`]
-//! and [`Disk::touch`] may block.
+//! Stores items by their ids in append-only files (segments), with an index in memory. All calls but
+//! [`Disk::contains`], [`Disk::touch`] and those that end in `if_cached` may block.
 //!
 //! Eviction follows S3-FIFO (Yang et al., *FIFO Queues Are All You Need for Cache Eviction*, 2023), with segments as its
 //! unit and without the ghost queue:
@@ -67,7 +67,7 @@ struct Queue {
 impl Disk {
     /// Reads the indexes in a folder, which need not exist.
     pub(crate) fn open(folder: PathBuf) -> Self {
-        let (folder, mut index, mut queues) = (Folder(folder), HashMap::new(), Queues::default());
+        let (folder, mut index, mut queues) = (Folder::new(folder), HashMap::new(), Queues::default());
         for (number, bytes) in folder.segments().unwrap_or_default() {
             // An item is there twice if the node stopped while it was being moved.
             folder.rows(number).into_iter().filter_map(|(key, location)| index.insert(key, location)).for_each(|old| folder.erase(old));
@@ -106,6 +106,18 @@ impl Disk {
     /// The [`BLOCK`] of an item with that number.
     pub(crate) fn block(&self, id: Id, number: usize) -> Option<Bytes> {
         self.read(id, |location| self.folder.block(id, location, number))
+    }
+
+    /// A whole item, if it is small and can be had without blocking.
+    pub(crate) fn get_if_cached(&self, id: Id) -> Option<Bytes> {
+        let location = *self.index.lock().get(&id.short()).filter(|location| location.blocks() == 1)?;
+        self.folder.block_if_cached(id, location, 0)
+    }
+
+    /// A block, if it can be had without blocking.
+    pub(crate) fn block_if_cached(&self, id: Id, number: usize) -> Option<Bytes> {
+        let location = *self.index.lock().get(&id.short())?;
+        self.folder.block_if_cached(id, location, number)
     }
 
     /// Forgets an item that cannot be read, unless it has only moved.

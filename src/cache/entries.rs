@@ -1,4 +1,4 @@
-//! Cached responses: their form on the disk, and a copy of the popular ones in memory.
+//! Cached responses: their form on the disk, and a copy of the popular ones and their blocks in memory.
 //!
 //! 1. All variants of a URL are one item of the [`Disk`], with their bodies if these are small. A larger body is a series
 //!    of slices, which are items of their own and may be missing.
@@ -74,13 +74,23 @@ struct Row {
     number: PurgeNumber,
     targets: Vec<PurgeTarget>,
     inline: usize,
+    /// See [`Body::id`].
+    body: Id,
     slices: Option<Slices>,
 }
 
 /// The entries of a URL, the newest first.
 type Variants = Arc<[Arc<Entry>]>;
 
-/// Estimates the memory of the entries of a URL, in bytes.
+/// What is kept in memory.
+#[derive(Clone)]
+enum Hot {
+    Variants(Variants),
+    /// A verified block of a slice.
+    Block(Bytes),
+}
+
+/// Estimates the memory that it takes, in bytes.
 #[derive(Clone)]
 struct Weight;
 
@@ -88,7 +98,7 @@ struct Weight;
 pub(crate) struct Entries {
     pub(crate) disk: Arc<Disk>,
     store: Store,
-    hot: quick_cache::sync::Cache<Id, Variants, Weight>,
+    hot: quick_cache::sync::Cache<Id, Hot, Weight>,
     locks: Vec<Mutex<()>>,
 }
 
@@ -135,13 +145,14 @@ impl Entry {
             number: *number,
             targets: targets.clone(),
             inline: self.inline().len(),
+            body: self.body.id(),
             slices: self.slices().cloned(),
         }
     }
 
     /// Takes its inline body from the start of `bodies`.
     fn from_row(row: Row, bodies: &mut Bytes) -> Option<Self> {
-        let Row { status, headers: lines, context, times, variant, number, targets, inline, slices } = row;
+        let Row { status, headers: lines, context, times, variant, number, targets, inline, body, slices } = row;
         let mut headers = HeaderMap::with_capacity(lines.len());
         for (name, value) in lines {
             let value: Vec<u8> = value.chars().filter_map(|letter| letter.try_into().ok()).collect();
@@ -149,7 +160,7 @@ impl Entry {
         }
         let inline = (inline <= bodies.len()).then(|| bodies.split_to(inline))?;
         let head = Head::new(StatusCode::from_u16(status).ok()?, headers, context, times.0, times.1);
-        Some(Self { head, variant, number, targets, body: slices.map_or_else(|| Body::inline(inline), Body::Sliced) })
+        Some(Self { head, variant, number, targets, body: slices.map_or(Body::Inline(inline, body), Body::Sliced) })
     }
 }
 
@@ -166,10 +177,13 @@ fn decode(mut item: Bytes) -> Option<Variants> {
     serde_json::from_slice::<Vec<Row>>(&line).ok()?.into_iter().map(|row| Entry::from_row(row, &mut item).map(Arc::new)).collect()
 }
 
-impl Weighter<Id, Variants> for Weight {
-    fn weight(&self, _: &Id, variants: &Variants) -> u64 {
+impl Weighter<Id, Hot> for Weight {
+    fn weight(&self, _: &Id, hot: &Hot) -> u64 {
         let headers = |entry: &Entry| entry.head.headers.iter().map(|(_, value)| 200 + 2 * value.len()).sum::<usize>();
-        variants.iter().map(|entry| 1000 + headers(entry) + entry.inline().len()).sum::<usize>() as u64
+        match hot {
+            Hot::Variants(variants) => variants.iter().map(|entry| 1000 + headers(entry) + entry.inline().len()).sum::<usize>() as u64,
+            Hot::Block(bytes) => 200 + bytes.len() as u64,
+        }
     }
 }
 
@@ -192,7 +206,7 @@ impl Entries {
         if !self.disk.touch(key) {
             return None;
         }
-        let variants = match self.hot.get(&key) {
+        let variants = match self.in_memory(key).or_else(|| self.load_if_cached(key)) {
             Some(variants) => variants,
             None => self.locked(key, move |entries| entries.load(key)).await??,
         };
@@ -232,7 +246,7 @@ impl Entries {
         if !if is_hit { self.disk.touch(slice) } else { self.disk.contains(slice) } {
             return None;
         }
-        let mut block = self.blocking(move |entries| entries.disk.block(slice, offset / BLOCK)).await??;
+        let mut block = self.block(slice, offset / BLOCK, is_hit).await?;
         (offset % BLOCK < block.len()).then(|| block.split_off(offset % BLOCK))
     }
 
@@ -246,9 +260,43 @@ impl Entries {
         Some(first * SLICE..(numbers.take(MAX_RUN).take_while(is_missing).last().unwrap_or(first) + 1) * SLICE)
     }
 
+    /// A block of a slice. It stays in memory only if its slice is read again.
+    async fn block(self: &Arc<Self>, slice: Id, number: usize, is_hit: bool) -> Option<Bytes> {
+        let id = slice.part(number as u64);
+        if let Some(Hot::Block(bytes)) = self.hot.get(&id) {
+            return Some(bytes);
+        }
+        let bytes = match self.disk.block_if_cached(slice, number) {
+            Some(bytes) => bytes,
+            None => self.blocking(move |entries| entries.disk.block(slice, number)).await??,
+        };
+        if is_hit {
+            self.hot.insert(id, Hot::Block(bytes.clone()));
+        }
+        Some(bytes)
+    }
+
+    fn in_memory(&self, key: Id) -> Option<Variants> {
+        if let Hot::Variants(variants) = self.hot.get(&key)? { Some(variants) } else { None }
+    }
+
+    /// Call it under the lock of the URL.
     fn load(&self, key: Id) -> Option<Variants> {
-        let from_disk = || decode(self.disk.get(key)?).inspect(|variants| self.hot.insert(key, Arc::clone(variants)));
-        self.hot.get(&key).filter(|_| self.disk.contains(key)).or_else(from_disk)
+        self.in_memory(key).filter(|_| self.disk.contains(key)).or_else(|| self.remember(key, self.disk.get(key)?))
+    }
+
+    /// Reads the entries of a URL from the disk, if that is possible without blocking.
+    fn load_if_cached(&self, key: Id) -> Option<Variants> {
+        let _lock = self.lock_of(key).try_lock()?;
+        self.remember(key, self.disk.get_if_cached(key)?)
+    }
+
+    fn remember(&self, key: Id, item: Bytes) -> Option<Variants> {
+        decode(item).inspect(|variants| self.hot.insert(key, Hot::Variants(Arc::clone(variants))))
+    }
+
+    fn lock_of(&self, key: Id) -> &Mutex<()> {
+        &self.locks[(key.short() % LOCKS) as usize]
     }
 
     fn write(&self, key: Id, variants: Variants) {
@@ -256,14 +304,14 @@ impl Entries {
             self.hot.remove(&key);
             self.disk.remove(key);
         } else {
-            self.hot.insert(key, Arc::clone(&variants));
+            self.hot.insert(key, Hot::Variants(Arc::clone(&variants)));
             self.disk.put(key, &encode(&variants), self.allowance());
         }
     }
 
     async fn locked<T: Send + 'static>(self: &Arc<Self>, key: Id, work: impl FnOnce(&Self) -> T + Send + 'static) -> Option<T> {
         let locked = move |entries: &Self| {
-            let _lock = entries.locks[(key.short() % LOCKS) as usize].lock();
+            let _lock = entries.lock_of(key).lock();
             work(entries)
         };
         self.blocking(locked).await

@@ -81,10 +81,15 @@ impl Fetch {
             Ok(response) => response,
             Err(failure) => return Err(self.fail(failure)),
         };
-        match self.old.clone().filter(|_| response.head.status == StatusCode::NOT_MODIFIED) {
-            Some(old) => Ok(self.refresh(&old, &response.head).await),
-            None => self.receive(response).await,
-        }
+        let is_stale = response.is_stale;
+        let fetched = match self.old.clone().filter(|_| response.head.status == StatusCode::NOT_MODIFIED) {
+            Some(old) => self.refresh(&old, &response.head).await,
+            None => self.receive(response).await?,
+        };
+        Ok(match fetched {
+            Fetched::Entry(entry, follower, _) if is_stale => Fetched::Entry(entry, follower, Status::IN_PLACE_OF_ERROR),
+            fetched @ (Fetched::Entry(..) | Fetched::NotStored(_)) => fetched,
+        })
     }
 
     /// Revalidates an entry without a client. A body that is stored only as a whole is read to its end.
@@ -108,21 +113,39 @@ impl Fetch {
     async fn send(&self) -> Result<Response, CacheError> {
         let request = &self.request;
         if self.is_direct {
-            return request.ask_origin(Lane::Passing, &request.method, &request.own_headers()).await;
+            return request.ask_origin_unless_down(Lane::Passing, &request.method, &request.own_headers(), self.has_fallback).await;
         }
         let mut headers = conditions::unconditional(&request.headers);
         self.old.iter().for_each(|old| conditions::add_validators(&mut headers, &old.head));
         if let Some(Ok(range)) = conditions::widened_range(&request.headers).map(HeaderValue::try_from) {
             headers.insert(header::RANGE, range);
         }
-        match request.ask_home(&headers).await {
-            Some(answer) => answer,
-            None => request.ask_origin(Lane::Caching, &Method::GET, &headers).await,
+        if self.expects_sharing()
+            && let Some(answer) = request.ask_home(&headers, self.has_fallback).await
+        {
+            return answer;
+        }
+        request.ask_origin_unless_down(Lane::Caching, &Method::GET, &headers, self.has_fallback).await
+    }
+
+    /// Whether the response can probably serve other nodes too. Otherwise the way through its home is a mere detour.
+    fn expects_sharing(&self) -> bool {
+        let Request { origin, context, .. } = &*self.request;
+        let is_likely = || !context.has_credentials() && (context.has_static_path || origin.shares_pages());
+        origin.config.is_mirror || self.old.as_ref().map_or_else(is_likely, |old| old.head.has_lifetime())
+    }
+
+    /// Notes for [`Self::expects_sharing`] whether a response could serve other nodes.
+    fn learn(&self, is_shared: bool) {
+        let Request { origin, context, method, .. } = &*self.request;
+        if !context.has_static_path && !context.has_credentials() && method == Method::GET {
+            origin.on_page(is_shared);
         }
     }
 
     fn fail(self, failure: CacheError) -> CacheError {
         if failure == CacheError::NotShared {
+            self.learn(false);
             self.request.cache().flights.on_unstorable(self.request.kind(), self.request.now());
         }
         self.lead.land(Landing::Failed(failure));
@@ -143,6 +166,9 @@ impl Fetch {
     }
 
     async fn receive(self, response: Response) -> Result<Fetched, CacheError> {
+        if !response.head.is_server_error() && response.head.status != StatusCode::PARTIAL_CONTENT {
+            self.learn(response.head.has_lifetime() && storing::may_store(&response.head, &self.request.headers));
+        }
         if self.is_direct && response.head.headers.contains_key(header::CONTENT_ENCODING) {
             // It is in a coding of this client's choice. If it could have been stored, the next request gets plain bytes.
             match storing::may_store(&response.head, &self.request.headers) {
@@ -171,7 +197,7 @@ impl Fetch {
             self.lead.land(Landing::Stored(Arc::clone(&entry), None));
             return Ok(Fetched::Entry(entry, None, Status::STORED));
         }
-        let feeder = cache.fills.begin(slices.id, range);
+        let feeder = cache.fills.begin(slices.id, range, self.request.payer());
         let (follower, entry) = (feeder.fill.follow(), Arc::new(self.entry(head, Body::Sliced(slices))));
         if is_resumable {
             self.save(&entry).await;
@@ -181,8 +207,9 @@ impl Fetch {
         } else {
             self.lead.land(Landing::NotStored);
         }
+        let status = if feeder.is_storing() { Status::STORED } else { Status::NO_ROOM };
         actix_rt::spawn(Box::pin(self.fill(Arc::clone(&entry), feeder, response.body)));
-        Ok(Fetched::Entry(entry, Some(follower), Status::STORED))
+        Ok(Fetched::Entry(entry, Some(follower), status))
     }
 
     /// The head of the whole response, the bytes of it that are coming, and how they are stored. `None` if they are not.
@@ -237,7 +264,7 @@ impl Fetch {
 
     fn entry(&self, head: Head, body: Body) -> Entry {
         let (request, groups) = (&self.request, storing::groups(&head.headers).unwrap_or_default());
-        let targets = request.targets().into_iter().chain(groups.iter().map(|group| PurgeTarget::group(&request.origin.name, group)));
+        let targets = request.targets().into_iter().chain(groups.iter().map(|group| PurgeTarget::group(&request.url.name, group)));
         let number = request.cache().purges.read().number_of_response(self.lead.flight.begun);
         Entry { variant: storing::variant(&head.headers, &request.headers), number, targets: targets.collect(), head, body }
     }
@@ -262,7 +289,13 @@ impl Fetch {
     /// Removes the entries that could have answered this request, after a response that has not replaced them.
     async fn remove_superseded(&self, response: &Head) {
         let entries = &self.request.cache().entries;
-        if storing::supersedes(response) && entries.disk.contains(self.request.key) {
+        // A monitor's `HEAD` would otherwise remove the stale page that could cover an outage.
+        let is_confirmation =
+            self.request.method == Method::HEAD && response.has_lifetime() && storing::may_store(response, &self.request.headers);
+        if storing::supersedes(response)
+            && !(is_confirmation && response.status == StatusCode::OK)
+            && entries.disk.contains(self.request.key)
+        {
             let headers = self.request.headers.clone();
             let context = self.request.context;
             entries.remove(self.request.key, move |entry| entry.matches(&headers, context)).await;

@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
+use gossip_cdn_server::pool::{Client, Permit, Pool};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use crate::entries::Entries;
@@ -24,19 +25,19 @@ use crate::rules::conditions::SLICE;
 use crate::status::CacheError;
 use crate::upstream::Chunks;
 
-/// How many bytes a fill reads ahead of its fastest reader.
+/// How many bytes a fill that is stored reads ahead of its fastest reader.
 const READ_AHEAD: u64 = 256 << 10;
 /// A fill without readers goes on to its end if that is at most this many bytes away.
 const SHORT_REST: u64 = 4 << 20;
 /// How long a fill goes on without readers.
 const LINGER: Duration = Duration::from_secs(3);
-/// The most fills that collect a slice in memory. Further bodies are passed on without being stored.
-const MAX_STORING: usize = 256;
+/// The memory in which fills collect their slices, in bytes. Beyond a client's share of it, bodies are only passed on.
+const STORING: usize = 160 << 20;
 
 /// The fills of a node, by the ids of their bodies.
 pub(crate) struct Fills {
     running: Mutex<HashMap<Id, Vec<Weak<Fill>>>>,
-    storing: Arc<Semaphore>,
+    storing: Pool,
 }
 
 pub(crate) struct Fill {
@@ -81,7 +82,7 @@ pub(crate) struct Feeder {
     pub(crate) fill: Arc<Fill>,
     body: Id,
     /// `None` if the slices are not stored.
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
     /// The position after the last byte that has arrived.
     pub(crate) received: u64,
     /// Where the next slice to store begins.
@@ -90,7 +91,7 @@ pub(crate) struct Feeder {
 
 impl Fills {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { running: Mutex::default(), storing: Arc::new(Semaphore::new(MAX_STORING)) })
+        Arc::new(Self { running: Mutex::default(), storing: Pool::new(STORING) })
     }
 
     /// Follows a fill that is about to bring the first bytes of `range`, other than `except`. If there is none, begins
@@ -99,6 +100,7 @@ impl Fills {
         self: &Arc<Self>,
         body: Id,
         range: Range<u64>,
+        client: Client,
         except: Option<&Arc<Fill>>,
         is_stored: impl Fn() -> bool,
     ) -> (Follower, Option<Feeder>) {
@@ -113,22 +115,23 @@ impl Fills {
         match others.filter(|fill| except.is_none_or(|except| !Arc::ptr_eq(except, fill))).filter(is_near).find(has_bytes) {
             Some(fill) => (fill.follow(), None),
             None => {
-                let feeder = self.register(&mut running, body, range);
+                let feeder = self.register(&mut running, body, range, client);
                 (feeder.fill.follow(), Some(feeder))
             }
         }
     }
 
     /// Begins a fill for a response that has arrived.
-    pub(crate) fn begin(self: &Arc<Self>, body: Id, range: Range<u64>) -> Feeder {
-        self.register(&mut self.running.lock(), body, range)
+    pub(crate) fn begin(self: &Arc<Self>, body: Id, range: Range<u64>, client: Client) -> Feeder {
+        self.register(&mut self.running.lock(), body, range, client)
     }
 
-    fn register(self: &Arc<Self>, running: &mut HashMap<Id, Vec<Weak<Fill>>>, body: Id, range: Range<u64>) -> Feeder {
+    fn register(self: &Arc<Self>, running: &mut HashMap<Id, Vec<Weak<Fill>>>, body: Id, range: Range<u64>, client: Client) -> Feeder {
+        let most = usize::try_from((range.end - range.start).min(SLICE + READ_AHEAD)).unwrap_or(usize::MAX);
         let (start, progress) = (range.start, Progress { available: range.start, ..Progress::default() });
         let fill = Arc::new(Fill { range, demand: start.into(), demand_rose: Notify::new(), progress: watch::Sender::new(progress) });
         running.entry(body).or_default().push(Arc::downgrade(&fill));
-        let permit = Arc::clone(&self.storing).try_acquire_owned().ok();
+        let permit = self.storing.take(client, most);
         Feeder { fills: Arc::clone(self), fill, body, permit, received: start, unstored: start.next_multiple_of(SLICE) }
     }
 }
@@ -282,7 +285,7 @@ impl Feeder {
     async fn wait_for_readers(&self, position: u64, limit: &mut Option<u64>) -> Result<(), CacheError> {
         while self.has_readers() {
             *limit = None;
-            if self.received < self.fill.demand.load(Ordering::Relaxed) + READ_AHEAD {
+            if self.received < self.fill.demand.load(Ordering::Relaxed) + if self.is_storing() { READ_AHEAD } else { 1 } {
                 return Ok(());
             }
             tokio::select! {
@@ -318,10 +321,11 @@ mod tests {
     #[test]
     fn a_fill_that_has_passed_a_slice_is_joined_only_while_the_slice_is_stored() {
         let fills = Fills::new();
-        let mut ahead = fills.begin(Id(1), 0..9 * SLICE);
+        let mut ahead = fills.begin(Id(1), 0..9 * SLICE, Client::Everybody);
         ahead.received = 3 * SLICE;
         ahead.publish();
-        let is_joined = |slice: u64, is_stored| fills.join(Id(1), slice * SLICE..9 * SLICE, None, || is_stored).1.is_none();
+        let is_joined =
+            |slice: u64, is_stored| fills.join(Id(1), slice * SLICE..9 * SLICE, Client::Everybody, None, || is_stored).1.is_none();
         assert_eq!([is_joined(2, false), is_joined(2, true), is_joined(3, false)], [false, true, true]);
     }
 }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix_web::HttpResponse;
+use actix_web::http::Method;
 use tokio::sync::oneshot;
 
 use crate::entries::Entry;
@@ -46,9 +47,12 @@ impl From<CacheError> for AttemptError {
         match failure {
             CacheError::Changed => Self::Retry(Mode::Shared(None)),
             CacheError::NotShared => Self::Retry(Mode::Direct),
-            CacheError::Unreachable | CacheError::Timeout | CacheError::Busy | CacheError::ServerError | CacheError::Truncated => {
-                Self::Failed(failure)
-            }
+            CacheError::Unreachable
+            | CacheError::Closed
+            | CacheError::Timeout
+            | CacheError::Busy
+            | CacheError::ServerError
+            | CacheError::Truncated => Self::Failed(failure),
         }
     }
 }
@@ -76,12 +80,10 @@ impl Request {
                 // The origin has refused this client the slices that the entry lacks.
                 _ if mode == Mode::Direct && entry.slices().is_some() => {}
                 Reuse::Fresh => return Ok(self.reply(entry, None, Status::HIT).await?),
-                Reuse::WhileRevalidating => {
-                    let request = self.on_behalf_of_all(entry);
-                    if let Role::Lead(lead) = request.join(Mode::Shared(Some(entry.variant))) {
-                        actix_rt::spawn(Box::pin(request.fetch(lead, Mode::Alone, Some(entry)).run_in_background()));
-                    }
-                    return Ok(self.reply(entry, None, Status::WHILE_REVALIDATING).await?);
+                Reuse::WhileRevalidating => return Ok(self.reply_and_revalidate(entry, Status::WHILE_REVALIDATING).await?),
+                // Behind a shield, this node may not be meant to reach the origin.
+                Reuse::Never if self.origin.is_down() && self.origin.config.shield.is_none() && self.may_replace_error(entry) => {
+                    return Ok(self.reply_and_revalidate(entry, Status::IN_PLACE_OF_ERROR).await?);
                 }
                 Reuse::Never => {}
             }
@@ -93,19 +95,32 @@ impl Request {
         match (failed, found.filter(|entry| self.may_replace_error(entry))) {
             (AttemptError::Failed(_), Some(stale)) => Ok(self.reply(&stale, None, Status::IN_PLACE_OF_ERROR).await?),
             // The request that had the error had a stale response to replace it. This one gets the error itself.
-            (AttemptError::Failed(CacheError::ServerError), None) => Err(AttemptError::Retry(Mode::Alone)),
+            (AttemptError::Failed(CacheError::ServerError), None) if self.sender != (Sender::Node { has_fallback: true }) => {
+                Err(AttemptError::Retry(Mode::Alone))
+            }
             (failed, _) => Err(failed),
         }
     }
 
+    async fn reply_and_revalidate(self: &Rc<Self>, entry: &Arc<Entry>, status: Status) -> Result<Answer, CacheError> {
+        let request = self.on_behalf_of_all(entry);
+        if let Role::Lead(lead) = request.join(Mode::Shared(Some(entry.variant))) {
+            actix_rt::spawn(Box::pin(request.fetch(lead, Mode::Alone, Some(entry)).run_in_background()));
+        }
+        self.reply(entry, None, status).await
+    }
+
     async fn forward(self: &Rc<Self>, mode: Mode, found: Option<&Arc<Entry>>) -> Result<Answer, AttemptError> {
         let mode = match (mode, found) {
+            // The origin gets the method that the client has sent, and sends no body that nobody wants.
+            _ if self.method == Method::HEAD => Mode::Direct,
+            _ if self.is_trial && self.cache().flights.is_unstorable(self.kind_of_trial(), self.now()) => Mode::Direct,
             _ if self.cache().flights.is_unstorable(self.kind(), self.now()) => Mode::Direct,
             (Mode::Shared(_), Some(entry)) if !entry.head.has_lifetime() => Mode::Alone,
             (Mode::Shared(None), Some(entry)) => Mode::Shared(Some(entry.variant)),
             (mode, _) => mode,
         };
-        if mode == Mode::Direct && self.sender == Sender::Node {
+        if mode == Mode::Direct && (self.is_trial || matches!(self.sender, Sender::Node { .. })) {
             return Err(AttemptError::Failed(CacheError::NotShared));
         }
         let lead = match self.join(mode) {
@@ -156,7 +171,7 @@ impl Request {
     fn fetch(self: &Rc<Self>, lead: Lead, mode: Mode, found: Option<&Arc<Entry>>) -> Fetch {
         // After a purge, a date or a weak tag is not enough to keep the bytes.
         let old = found.filter(|entry| mode != Mode::Direct && (!self.is_purged(entry) || conditions::strong_tag(&entry.head).is_some()));
-        let has_fallback = found.is_some_and(|entry| self.may_replace_error(entry));
+        let has_fallback = found.is_some_and(|entry| self.may_replace_error(entry)) || self.sender == Sender::Node { has_fallback: true };
         Fetch { request: Rc::clone(self), lead, is_direct: mode == Mode::Direct, old: old.cloned(), has_fallback }
     }
 

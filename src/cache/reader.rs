@@ -14,8 +14,10 @@ use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use tokio::time::timeout;
+use gossip_cdn_server::pool::Permit;
+use tokio::time::{sleep, timeout};
 
+use crate::disk::BLOCK;
 use crate::entries::{Entry, Slices};
 use crate::fill::{Feeder, Follower, Next};
 use crate::id::Id;
@@ -27,7 +29,11 @@ use crate::status::CacheError;
 use crate::upstream::{Chunks, Response};
 
 /// How often a reader fetches the same bytes before it gives up.
-const MAX_FETCHES: usize = 3;
+const MAX_FETCHES: usize = 5;
+/// The pause after a fetch that has failed. The origin may only be restarting.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The chunk of a reader whose address has used up its share of the buffers, in bytes.
+const SMALL_CHUNK: usize = 16 << 10;
 /// How long a response waits for a probe (a guess). An origin that serves one request at a time cannot answer it yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,6 +47,18 @@ pub(crate) struct Reader {
     pub(crate) follower: Option<Follower>,
     /// Whether the slices count as read again.
     pub(crate) is_hit: bool,
+}
+
+/// A chunk that counts against its client's share until it is dropped.
+struct Charged {
+    bytes: Bytes,
+    _permit: Permit,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 /// A run of missing slices, and the request that fetches it.
@@ -107,10 +125,11 @@ impl Reader {
                 Next::Bytes(bytes) => return Ok(Some(bytes)),
                 Next::End(Ok(())) if self.slices.length.is_none() => return Ok(None),
                 Next::End(Err(failure)) if failure == CacheError::Changed || self.slices.validator.is_none() => return Err(failure),
+                Next::End(Err(CacheError::Unreachable | CacheError::Closed | CacheError::ServerError)) => sleep(PAUSE).await,
                 Next::End(_) | Next::Absent => {}
             }
             if let Some(bytes) = entries.read(self.slices.id, position, self.is_hit).await {
-                return Ok(Some(bytes));
+                return Ok(Some(self.within_share(bytes)));
             }
             fetches.next().ok_or(CacheError::Truncated)?;
             let here = position - position % SLICE;
@@ -119,12 +138,20 @@ impl Reader {
         }
     }
 
+    /// Charges a block to the client until it is sent, or else copies only its first bytes.
+    fn within_share(&self, bytes: Bytes) -> Bytes {
+        match self.request.cache().buffers.take(self.request.payer(), BLOCK) {
+            Some(permit) => Bytes::from_owner(Charged { bytes, _permit: permit }),
+            None => Bytes::copy_from_slice(&bytes[..bytes.len().min(SMALL_CHUNK)]),
+        }
+    }
+
     /// Follows a fill for a run of slices, which it begins if there is none.
     fn follow(&self, gap: Range<u64>) -> Result<Follower, CacheError> {
         let length = self.slices.length.filter(|_| self.slices.validator.is_some()).ok_or(CacheError::Truncated)?;
         let (range, except) = (gap.start..gap.end.min(length), self.follower.as_ref().map(|follower| &follower.fill));
         let is_stored = || self.request.cache().entries.first_gap(self.slices.id, &(gap.start..gap.start + 1)).is_none();
-        let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), except, is_stored);
+        let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), self.request.payer(), except, is_stored);
         if let Some(feeder) = feeder {
             actix_rt::spawn(Box::pin(
                 Gap {
@@ -172,7 +199,7 @@ impl Gap {
     async fn fetch(&self, first: u64) -> Result<(Chunks, u64), CacheError> {
         let (request, headers) = (&self.request, self.headers(first).ok_or(CacheError::Changed)?);
         // The home may have an older version than this node. Only the origin can say that this one is outdated.
-        if let Some(Ok(found)) = request.ask_home(&headers).await.map(|answer| self.check(answer?, first)) {
+        if let Some(Ok(found)) = request.ask_home(&headers, false).await.map(|answer| self.check(answer?, first)) {
             return Ok(found);
         }
         self.check(request.ask_origin(Lane::Caching, &Method::GET, &headers).await?, first)
@@ -185,7 +212,7 @@ impl Gap {
         Some(headers)
     }
 
-    fn check(&self, Response { head, length, body }: Response, first: u64) -> Result<(Chunks, u64), CacheError> {
+    fn check(&self, Response { head, length, body, .. }: Response, first: u64) -> Result<(Chunks, u64), CacheError> {
         let found = match head.status.as_u16() {
             200 => length.map(|length| (0, length)),
             206 => conditions::content_range(&head).map(|(part, length)| (part.start, length)),

@@ -83,7 +83,7 @@ impl Request {
     }
 
     /// Answers with a response that is not stored.
-    pub(crate) fn pass_on(&self, Response { head, length, body }: Response) -> HttpResponse {
+    pub(crate) fn pass_on(&self, Response { head, length, body, .. }: Response) -> HttpResponse {
         let body = match (head.status, &self.method) {
             (StatusCode::NOT_MODIFIED | StatusCode::NO_CONTENT, _) => BoxBody::new(body::None::new()),
             (_, &Method::HEAD) => self.streamed(length, stream::empty().boxed_local()),

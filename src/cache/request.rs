@@ -1,5 +1,6 @@
 //! A request for a URL under the name of an origin.
 
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -8,12 +9,13 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::web::Data;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
+use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::serve::Departure;
 
 use crate::entries::Entry;
 use crate::id::Id;
-use crate::origins::{Origin, PublicUrl};
-use crate::rules::{Context, conditions, storing};
+use crate::origins::{Origin, PublicUrl, Terms};
+use crate::rules::{Context, SiteTerms, conditions, storing};
 use crate::{Cache, Worker};
 
 /// Who has sent a request.
@@ -21,7 +23,10 @@ use crate::{Cache, Worker};
 pub(crate) enum Sender {
     Client,
     /// Another node, for which this one is the home. It goes to the origin, and never to a third node.
-    Node,
+    Node {
+        /// Whether that node has a stale response that can replace an error.
+        has_fallback: bool,
+    },
 }
 
 /// What a request asks for.
@@ -32,6 +37,11 @@ pub(crate) struct Message {
     pub(crate) headers: HeaderMap,
     /// The client's `Accept-Encoding`, if it was taken out of the headers.
     pub(crate) codings: Option<HeaderValue>,
+    pub(crate) terms: Terms,
+    /// The visitor's address, also if the request comes from another node.
+    pub(crate) client: IpAddr,
+    /// Whether parts of the visitor's request are left out, so that only a shared response can answer it.
+    pub(crate) is_trial: bool,
 }
 
 /// A [`Message`], and what follows from it.
@@ -42,6 +52,9 @@ pub(crate) struct Request {
     pub(crate) url: PublicUrl,
     pub(crate) headers: HeaderMap,
     codings: Option<HeaderValue>,
+    pub(crate) terms: Terms,
+    pub(crate) client: IpAddr,
+    pub(crate) is_trial: bool,
     pub(crate) sender: Sender,
     /// Tells when the sender has closed its connection.
     pub(crate) departure: Departure,
@@ -51,17 +64,29 @@ pub(crate) struct Request {
 
 impl Request {
     pub(crate) fn new(worker: Data<Worker>, origin: Arc<Origin>, message: Message, sender: Sender, departure: Departure) -> Rc<Self> {
-        let Message { method, url, headers, codings } = message;
-        let key = origin.key(&url);
-        let context = Context::new(&url.path, &headers, origin.config.is_mirror);
-        Rc::new(Self { worker, origin, method, url, headers, codings, sender, departure, key, context })
+        let Message { method, url, headers, codings, terms, client, is_trial } = message;
+        let key = origin.key(&url, &terms);
+        let context = Context::new(&url.path, &headers, site_terms(&origin, &terms));
+        Rc::new(Self { worker, origin, method, url, headers, codings, terms, client, is_trial, sender, departure, key, context })
     }
 
     /// This request as the cache sends it to renew or complete an entry.
     pub(crate) fn on_behalf_of_all(&self, entry: &Entry) -> Rc<Self> {
-        let headers = storing::on_behalf_of_all(&entry.head, &self.headers);
-        let message = Message { method: Method::GET, url: self.url.clone(), headers, codings: None };
+        let message = Message {
+            method: Method::GET,
+            url: self.url.clone(),
+            headers: storing::on_behalf_of_all(&entry.head, &self.headers, site_terms(&self.origin, &self.terms)),
+            codings: None,
+            terms: self.terms.clone(),
+            client: self.client,
+            is_trial: false,
+        };
         Self::new(Data::clone(&self.worker), Arc::clone(&self.origin), message, self.sender, Departure::default())
+    }
+
+    /// Whom the pools charge for it.
+    pub(crate) fn payer(&self) -> Client {
+        Client::at(self.client)
     }
 
     /// The headers for a response that is expected to be for this client alone, so that the origin may compress it.
@@ -83,7 +108,7 @@ impl Request {
 
     /// The purges that cover its URL.
     pub(crate) fn targets(&self) -> Vec<PurgeTarget> {
-        PurgeTarget::covering(&self.origin.name, &self.url.path)
+        PurgeTarget::covering(&self.url.name, &self.url.path)
     }
 
     /// Names the requests whose responses are likely to be as storable as this one's. A client with a cookie or a range
@@ -93,4 +118,14 @@ impl Request {
         let traits = [self.context.identity as u8, storing::forbids_storing(&self.headers).into(), is_partial.into()];
         Id::of([&self.key.bytes()[..], &traits])
     }
+
+    /// The same for the trials whose responses are likely to be as usable as this one's.
+    pub(crate) fn kind_of_trial(&self) -> Id {
+        self.kind().part(0)
+    }
+}
+
+fn site_terms<'a>(origin: &'a Origin, terms: &Terms) -> SiteTerms<'a> {
+    let config = &origin.config;
+    SiteTerms { is_mirror: config.is_mirror, anonymous_headers: &config.anonymous_headers, lifetime: terms.lifetime, stale: terms.stale }
 }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `fields` | lists, dates and directives in header fields | RFC 9110 section 5, RFC 9111 section 5, RFC 9213 |
 //! | `context` | whether a request is anonymous, and whether it is for a static file | |
+//! | `sharing` | which cookies and query parameters are left out of a request | |
 //! | `freshness` | the age and the lifetime of a response, and when it may be reused | RFC 9111 section 4, RFC 5861 |
 //! | `storing` | what may be stored, for which requests, and in which groups | RFC 9111 section 3, RFC 9875 |
 //! | `conditions` | validators, conditional requests and ranges | RFC 9110 sections 13 and 14 |
@@ -16,9 +17,10 @@ mod context;
 mod fields;
 pub(crate) mod forwarding;
 mod freshness;
+pub(crate) mod sharing;
 pub(crate) mod storing;
 
-pub(crate) use self::context::Context;
+pub(crate) use self::context::{Context, SiteTerms};
 pub(crate) use self::freshness::{Head, Reuse};
 
 #[cfg(test)]
@@ -27,7 +29,7 @@ pub(crate) mod examples {
     use actix_web::http::header::HeaderMap;
     use gossip_cdn_protocol::WallTime;
 
-    use super::{Context, Head};
+    use super::{Context, Head, SiteTerms};
 
     /// When the examples were received, and the same as a date.
     pub(crate) const NOW: WallTime = WallTime(1_000_000_000_000);
@@ -44,7 +46,7 @@ pub(crate) mod examples {
 
     /// The response to an anonymous request for a static file.
     pub(crate) fn head(status: u16, lines: &str) -> Head {
-        head_in(Context::new("/a.css", &HeaderMap::new(), false), status, lines)
+        head_in(Context::new("/a.css", &HeaderMap::new(), SiteTerms::default()), status, lines)
     }
 
     pub(crate) fn head_in(context: Context, status: u16, lines: &str) -> Head {

@@ -32,6 +32,7 @@ impl Status {
     pub(crate) const COLLAPSED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; collapsed");
     pub(crate) const PARTIAL: Self = Self(Outcome::Miss, "gossip-cdn; fwd=partial");
     pub(crate) const NOT_STORED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0");
+    pub(crate) const NO_ROOM: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0; detail=busy");
     pub(crate) const BYPASS: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=bypass");
     pub(crate) const METHOD: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=method");
 }
@@ -39,8 +40,10 @@ impl Status {
 /// Why a request has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CacheError {
-    /// There is no connection to the origin, or it has ended without a valid response.
+    /// There is no connection to the origin.
     Unreachable,
+    /// The connection has ended without a valid response.
+    Closed,
     /// The origin has stayed silent.
     Timeout,
     /// Too many requests wait for the origin.
@@ -59,7 +62,9 @@ impl CacheError {
     /// The response for a client.
     pub(crate) fn problem(self) -> Problem {
         let (status, kind, detail) = match self {
-            Self::Unreachable => (StatusCode::BAD_GATEWAY, "origin-unreachable", "The server behind this cache cannot be reached."),
+            Self::Unreachable | Self::Closed => {
+                (StatusCode::BAD_GATEWAY, "origin-unreachable", "The server behind this cache cannot be reached.")
+            }
             Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, "origin-timeout", "The server behind this cache did not respond in time."),
             Self::Busy => (StatusCode::GATEWAY_TIMEOUT, "origin-busy", "Too many requests are waiting for the server behind this cache."),
             Self::Changed => (StatusCode::BAD_GATEWAY, "origin-changed", "This file keeps changing at the server behind this cache."),

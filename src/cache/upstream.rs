@@ -1,16 +1,19 @@
 //! Sends requests to an origin. Redirects are passed on and never followed, and every body is framed again.
+//!
+//! 1. A request goes to the first server that is not down, and to the next one if it gets no connection.
+//! 2. A read also moves on if its server goes down or closes the connection. A write that was sent is never repeated.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use actix_web::error::PayloadError;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
+use futures_util::future::pending;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::WallTime;
@@ -19,14 +22,11 @@ use hyper::body::{Frame, Incoming};
 use send_wrapper::SendWrapper;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::connections::Outgoing;
-use crate::origins::Lane;
+use crate::connections::{Names, Outgoing, Reuse};
+use crate::origins::{Lane, PublicUrl, Server};
 use crate::request::Request;
 use crate::rules::{Head, forwarding};
 use crate::status::CacheError;
-
-/// How long an origin may stay silent, before its response or within it. nginx waits as long.
-pub(crate) const SILENCE: Duration = Duration::from_mins(1);
 
 /// The body of a response.
 pub(crate) type Chunks = LocalBoxStream<'static, Result<Bytes, CacheError>>;
@@ -39,6 +39,8 @@ pub(crate) struct Response {
     /// The length that it states for its body.
     pub(crate) length: Option<u64>,
     pub(crate) body: Chunks,
+    /// Whether a home has sent it in place of an error of the origin.
+    pub(crate) is_stale: bool,
 }
 
 impl Response {
@@ -52,85 +54,191 @@ impl Response {
     ) -> Self {
         let head = Head::new(status, forwarding::end_to_end(headers), request.context, sent, request.now());
         let length = if status == StatusCode::NO_CONTENT { Some(0) } else { forwarding::stated_length(headers) };
-        let body = stream::try_unfold(body, |mut body| async move {
-            let next = timeout(SILENCE, body.next()).await.map_err(|_| CacheError::Timeout)?;
+        let silence = request.origin.config.timeout;
+        let body = stream::try_unfold(body, move |mut body| async move {
+            let next = timeout(silence, body.next()).await.map_err(|_| CacheError::Timeout)?;
             Ok(next.transpose().map_err(|_| CacheError::Truncated)?.map(|chunk| (chunk, body)))
         });
-        Self { head, length, body: body.fuse().boxed_local() }
+        Self { head, length, body: body.fuse().boxed_local(), is_stale: false }
+    }
+}
+
+/// A request on its way to the servers of an origin.
+struct Sending<'a> {
+    method: &'a Method,
+    headers: &'a HeaderMap,
+    /// A server that gets no connection has read nothing of it.
+    body: Option<Rc<RefCell<Upload>>>,
+    /// Whether a stale response can replace an error, so that it need not wait for a server that is down.
+    has_fallback: bool,
+}
+
+/// A response whose body is unread, and the server that has sent it.
+type Begun<'a> = (http1::Response<Incoming>, &'a Server);
+
+impl Sending<'_> {
+    fn is_repeatable(&self) -> bool {
+        self.method.is_safe() && self.body.is_none()
+    }
+
+    fn body(&self) -> Outgoing {
+        let Some(body) = self.body.clone() else { return Outgoing::default() };
+        let chunks = stream::poll_fn(move |context| body.borrow_mut().poll_next_unpin(context));
+        let frames = chunks.map_ok(Frame::data).map_err(|error| io::Error::other(error.to_string()));
+        // The connection's task runs on this thread too.
+        StreamBody::new(SendWrapper::new(frames)).boxed_unsync()
+    }
+
+    fn reuse(&self) -> Reuse {
+        match self.is_repeatable() {
+            _ if forwarding::may_bind_connection(self.headers) => Reuse::Never,
+            true => Reuse::Any,
+            false => Reuse::BarelyIdle,
+        }
     }
 }
 
 impl Request {
     /// Sends a request without a body to the origin.
     pub(crate) async fn ask_origin(&self, lane: Lane, method: &Method, headers: &HeaderMap) -> Result<Response, CacheError> {
+        self.ask_origin_unless_down(lane, method, headers, false).await
+    }
+
+    /// The same. With `has_fallback`, it fails as soon as the origin is down.
+    pub(crate) async fn ask_origin_unless_down(
+        &self,
+        lane: Lane,
+        method: &Method,
+        headers: &HeaderMap,
+        has_fallback: bool,
+    ) -> Result<Response, CacheError> {
         let asking = async {
-            let (_turn, sent) = (self.origin.turn(lane).await?, self.now());
-            let response = match self.send(method, headers, Outgoing::default()).await {
-                // The origin may just have closed a pooled connection.
-                Err(has_connected) if has_connected && method.is_safe() => self.send(method, headers, Outgoing::default()).await,
-                response => response,
-            };
-            Ok(self.response(response.map_err(|_| CacheError::Unreachable)?, sent))
+            let sent = self.now();
+            Ok(self.response(self.send(&Sending { method, headers, body: None, has_fallback }).await?, sent))
         };
-        timeout(SILENCE, asking).await.unwrap_or(Err(CacheError::Timeout))
+        self.in_lane(lane, Box::pin(asking)).await
     }
 
     /// Sends this request to the origin with the client's body, of that length if it is known.
     pub(crate) async fn upload(&self, body: Upload, length: Option<u64>) -> Result<Response, CacheError> {
-        let (mut headers, active, sent) = (self.own_headers(), Rc::new(Cell::new(Instant::now())), self.now());
+        let mut headers = self.own_headers();
         match length {
             Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
             None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
         };
-        let sending = Rc::clone(&active);
-        let frames =
-            body.inspect(move |_| sending.set(Instant::now())).map_ok(Frame::data).map_err(|error| io::Error::other(error.to_string()));
+        let active = Rc::new(Cell::new(Instant::now()));
+        let activity = Rc::clone(&active);
+        let body = Some(Rc::new(RefCell::new(body.inspect(move |_| activity.set(Instant::now())).boxed_local())));
+        let sending = Sending { method: &self.method, headers: &headers, body, has_fallback: false };
         let silence = async {
-            while active.get().elapsed() < SILENCE {
-                sleep_until(active.get() + SILENCE).await;
+            while active.get().elapsed() < self.origin.config.timeout {
+                sleep_until(active.get() + self.origin.config.timeout).await;
             }
         };
-        // The connection's task runs on this thread too.
+        let sent = self.now();
         tokio::select! {
-            response = self.send(&self.method, &headers, StreamBody::new(SendWrapper::new(frames)).boxed_unsync()) => {
-                Ok(self.response(response.map_err(|_| CacheError::Unreachable)?, sent))
-            }
+            begun = self.send(&sending) => Ok(self.response(begun?, sent)),
             () = silence => Err(CacheError::Timeout),
         }
     }
 
     /// Asks the origin for a WebSocket. If it agrees, the connection comes with the response.
     pub(crate) async fn upgrade(&self) -> Result<(Response, Option<hyper::upgrade::Upgraded>), CacheError> {
-        let (mut headers, sent) = (self.headers.clone(), self.now());
+        let mut headers = self.headers.clone();
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         let asking = async {
-            let _turn = self.origin.turn(Lane::Passing).await?;
-            let mut response = self.send(&Method::GET, &headers, Outgoing::default()).await.map_err(|_| CacheError::Unreachable)?;
+            let sent = self.now();
+            let (mut response, server) =
+                self.send(&Sending { method: &Method::GET, headers: &headers, body: None, has_fallback: false }).await?;
             let upgraded = hyper::upgrade::on(&mut response).await.ok();
-            Ok((self.response(response, sent), upgraded))
+            Ok((self.response((response, server), sent), upgraded))
         };
-        timeout(SILENCE, asking).await.unwrap_or(Err(CacheError::Timeout))
+        self.in_lane(Lane::Passing, Box::pin(asking)).await
     }
 
-    /// The error says whether there was a connection.
-    async fn send(&self, method: &Method, headers: &HeaderMap, body: Outgoing) -> Result<http1::Response<Incoming>, bool> {
-        let url = [self.origin.config.url.as_str(), &self.url.path].concat();
-        let mut head = http1::Request::builder().method(method.as_str()).uri(url);
-        // Without this header, the client sends the name in the URL.
-        if !self.origin.config.is_mirror {
-            head = head.header(http1::header::HOST, self.origin.public_host(&self.url).as_bytes());
+    /// The names with which it would go to the origin under that host name and port.
+    pub(crate) fn names(&self, url: &PublicUrl) -> Names {
+        let config = &self.origin.config;
+        let uses_own_name = config.is_mirror || self.terms.target.is_some();
+        let host = config.host.clone().or_else(|| (!uses_own_name).then(|| url.host()));
+        let tls = config.sni.clone().or_else(|| Some(host.as_ref()?.split(':').next()?.to_owned()));
+        Names { public: url.name.clone(), host, tls }
+    }
+
+    async fn in_lane<T>(&self, lane: Lane, asking: impl Future<Output = Result<T, CacheError>>) -> Result<T, CacheError> {
+        timeout(self.origin.config.timeout, self.origin.lanes.run(lane, self.payer(), asking)).await.unwrap_or(Err(CacheError::Timeout))
+    }
+
+    async fn send(&self, sending: &Sending<'_>) -> Result<Begun<'_>, CacheError> {
+        let servers = &self.origin.servers;
+        let mut order = Vec::from_iter(0..servers.len());
+        order.sort_by_cached_key(|at| servers[*at].is_down());
+        let mut error = CacheError::Unreachable;
+        for (tried, &at) in order.iter().enumerate() {
+            let given_up = async {
+                servers[at].down().await;
+                let has_alternative = sending.has_fallback || order[tried + 1..].iter().any(|next| !servers[*next].is_down());
+                if !(sending.is_repeatable() && has_alternative) {
+                    pending::<()>().await;
+                }
+            };
+            let result = tokio::select! {
+                biased;
+                () = given_up => Err(CacheError::Timeout),
+                result = self.send_to(at, sending) => result,
+                never = self.watch(at) => match never {},
+            };
+            match result {
+                Ok(response) => return Ok((response, &servers[at])),
+                Err(CacheError::Closed) if !sending.is_repeatable() => return Err(CacheError::Closed),
+                Err(found) => error = found,
+            }
         }
-        let request = headers.iter().fold(head, |head, (name, value)| head.header(name.as_str(), value.as_bytes())).body(body);
+        Err(error)
+    }
+
+    async fn send_to(&self, at: usize, sending: &Sending<'_>) -> Result<http1::Response<Incoming>, CacheError> {
+        let server = &self.origin.servers[at];
+        let result = match self.send_once(server, sending).await {
+            // The server may just have closed a pooled connection.
+            Err(CacheError::Closed) if sending.is_repeatable() => self.send_once(server, sending).await,
+            result => result,
+        };
+        match &result {
+            Ok(_) => server.on_response(),
+            Err(CacheError::Unreachable) => {
+                // A failure under the name of a preview, which visitors choose, could otherwise mark it down for all.
+                if self.url.name == self.origin.config.domain || !server.url.starts_with("https:") {
+                    server.mark_down();
+                }
+                self.probe(at);
+            }
+            Err(_) => self.probe(at),
+        }
+        result
+    }
+
+    async fn send_once(&self, server: &Server, sending: &Sending<'_>) -> Result<http1::Response<Incoming>, CacheError> {
+        let names = self.names(&self.url);
+        let ruled = &self.terms.headers;
+        let kept = sending.headers.iter().filter(|(name, _)| ruled.iter().all(|(set, _)| set != name.as_str()));
+        let set = ruled.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name.as_str(), value.as_bytes()));
+        let url = [server.url.as_str(), self.terms.target.as_ref().unwrap_or(&self.url.path)].concat();
+        let mut head = names.request(sending.method.as_str(), &url);
+        for (name, value) in kept.map(|(name, value)| (name.as_str(), value.as_bytes())).chain(set) {
+            head = head.header(name, value);
+        }
+        let request = head.body(sending.body()).map_err(|_| CacheError::Closed)?;
         self.origin.sent_requests.fetch_add(1, Ordering::Relaxed);
-        let client = self.worker.connections.client(&self.origin, headers);
-        client.request(request.map_err(|_| false)?).await.map_err(|error| {
-            self.origin.on_error(&error);
-            !error.is_connect()
+        let client = self.worker.connections.client(&self.origin, &names, sending.reuse());
+        client.request(request).await.map_err(|error| {
+            self.origin.on_error(server, &error);
+            if error.is_connect() { CacheError::Unreachable } else { CacheError::Closed }
         })
     }
 
-    fn response(&self, response: http1::Response<Incoming>, sent: WallTime) -> Response {
+    fn response(&self, (response, server): Begun<'_>, sent: WallTime) -> Response {
         let (parts, body) = response.into_parts();
         let origin = Arc::clone(&self.origin);
         let mut headers = HeaderMap::new();
@@ -139,12 +247,15 @@ impl Request {
                 headers.append(name, value);
             }
         }
-        forwarding::hide_origin(&mut headers, &origin.config.url);
+        // The paths of a proxy rule's server are not those of the site.
+        if self.terms.target.is_none() {
+            forwarding::hide_origin(&mut headers, &server.url);
+        }
         // By default, nginx redirects to the name in `Host` together with its own port.
-        if let Ok(url) = origin.config.url.parse::<http1::Uri>()
+        if let Ok(url) = server.url.parse::<http1::Uri>()
             && let Some((scheme, port)) = url.scheme_str().zip(url.port_u16())
         {
-            forwarding::hide_origin(&mut headers, &format!("{scheme}://{}:{port}", origin.name));
+            forwarding::hide_origin(&mut headers, &format!("{scheme}://{}:{port}", self.url.name));
         }
         let body =
             body.into_data_stream().inspect_ok(move |chunk| _ = origin.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed));

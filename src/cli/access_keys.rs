@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::KeyId;
 use gossip_cdn_model::grant::scope::KeyScope;
 use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse};
+use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
 
@@ -55,6 +56,9 @@ struct CreateArgs {
     /// Limit the key to this bucket, or to a prefix in it; can be repeated
     #[arg(long = "bucket", value_name = "BUCKET[/PREFIX]")]
     buckets: Vec<String>,
+    /// Let the key publish previews of this site, and nothing else; can be repeated
+    #[arg(long, value_name = "SITE", conflicts_with = "may")]
+    previews: Vec<String>,
     /// Rights, comma-separated: read, write, create (upload but not replace), delete, destroy (remove versions), lock
     /// (set object locks), metrics, admin. Without a bucket, they apply to each --bucket, or else to everything; can be
     /// repeated [default: read,write,delete]
@@ -85,7 +89,8 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
 }
 
 async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
-    let CreateArgs { name, buckets, may, span, bytes, json, connection } = arguments;
+    let CreateArgs { name, mut buckets, previews, may, span, bytes, json, connection } = arguments;
+    buckets.extend(previews.iter().map(|site| format!("{site}/{}", Series::Previews.prefix())));
     let may = scope(may, &buckets);
     KeyScope::parse(&may).map_err(|bad| CommandError::Usage(bad.to_string()))?;
     let (seconds, bytes) = (span.map(|span| span.0.as_secs()), bytes.map(|size| size.0));

@@ -7,7 +7,6 @@ use std::str::FromStr;
 
 use awc::http::{Method, Uri};
 use clap::{Args, Subcommand};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_model::object::Object;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse};
 use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
@@ -170,15 +169,6 @@ impl KeyRef {
         }
         Ok(keys)
     }
-}
-
-/// Deletes objects, several at a time. One that is gone already is no error.
-pub(super) async fn delete_keys(client: &Client, bucket: &str, keys: impl Iterator<Item = &String>) -> Result<(), CommandError> {
-    let delete = async |key: &String| match client.perform(Method::DELETE, &path_of(bucket, key)).await {
-        Err(CommandError::NotFound(_)) => Ok(()),
-        deleted => deleted.map(drop),
-    };
-    stream::iter(keys).map(&delete).buffer_unordered(16).try_collect().await
 }
 
 pub(super) fn name(text: &str) -> Result<String, String> {

@@ -8,6 +8,7 @@ mod clocks;
 mod consensus;
 mod data;
 mod members;
+mod origins;
 mod reachability;
 mod readiness;
 mod storage;
@@ -146,6 +147,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
         Ok(found) => findings.extend(found),
         Err(error) => findings.push(Finding::fault("members", error.to_string(), "see the other checks and the node's log")),
     }
+    findings.extend(origins::check(&status.cache));
     findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
     findings.extend([exposed, plain_keys, certificate, failed_jobs].into_iter().filter_map(|check| check(&status)));
     findings

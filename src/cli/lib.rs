@@ -80,11 +80,11 @@ pub enum ClientCommand {
     /// Publish a folder as the new release of a web site; switches all nodes at once, and prints the site's links
     ///
     /// Only changed files are sent. If the command fails or is interrupted, the site stays as it was. The files _redirects
-    /// and _headers in the folder set its rules.
+    /// and _headers in the folder, and the project's netlify.toml, set its rules.
     #[command(after_help = "Example: gossip-cdn publish dist/ blog --domain www.example.org\n         \
                             gossip-cdn publish dist/ blog --preview pr-7")]
-    Publish(site::PublishArgs),
-    /// Remove URLs from the cache in front of an origin, on all your nodes; see `gossip-cdn node --origin`
+    Publish(site::releases::PublishArgs),
+    /// Remove URLs from the cache in front of an origin, on all your nodes; see `gossip-cdn site create`
     #[command(after_help = "Example: gossip-cdn purge https://www.example.org/index.html\n         \
                             gossip-cdn purge https://www.example.org/news/ --prefix\n         \
                             gossip-cdn purge https://www.example.org --group prices")]
@@ -133,9 +133,9 @@ pub enum ClientCommand {
     /// Diagnose a node, and suggest a fix for each problem
     #[command(after_help = "Example: gossip-cdn doctor --node http://127.0.0.1:7702")]
     Doctor(doctor::DoctorArgs),
-    /// List the releases of a web site, or go back to an earlier one
-    #[command(subcommand, after_help = "Example: gossip-cdn site releases blog")]
-    Site(SiteCommand),
+    /// Put the nodes in front of a web server, set the rules of a site, and list its releases
+    #[command(subcommand, after_help = "Example: gossip-cdn site create shop --domain shop.example.org --origin http://10.0.0.5:8080")]
+    Site(site::SiteCommand),
     /// Show the versions of a blob, and the nodes that store it
     #[command(subcommand, after_help = "Example: gossip-cdn blob holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Blob(BlobCommand),
@@ -148,17 +148,6 @@ pub enum ClientCommand {
     /// Set the number of copies, verify stored data, and recover from losses
     #[command(subcommand, after_help = "Example: gossip-cdn data settings copies=2")]
     Data(DataCommand),
-}
-
-/// The subcommands of `site`.
-#[derive(Debug, Subcommand)]
-pub enum SiteCommand {
-    /// List the releases and the previews of a site
-    #[command(after_help = "Example: gossip-cdn site releases blog")]
-    Releases(site::ReleasesArgs),
-    /// Make an earlier release of a site live again
-    #[command(after_help = "Example: gossip-cdn site rollback blog")]
-    Rollback(site::RollbackArgs),
 }
 
 /// The subcommands of `blob`.
@@ -247,9 +236,8 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Ls(arguments) => list::ls(&screen, arguments).await,
         ClientCommand::Rm(arguments) => list::rm(&screen, arguments).await,
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
-        ClientCommand::Publish(arguments) => site::publish(&screen, arguments).await,
-        ClientCommand::Site(SiteCommand::Releases(arguments)) => site::releases(&screen, arguments).await,
-        ClientCommand::Site(SiteCommand::Rollback(arguments)) => site::rollback(&screen, arguments).await,
+        ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
+        ClientCommand::Site(command) => site::run(&screen, command).await,
         ClientCommand::Purge(arguments) => purge::run(&screen, arguments).await,
         ClientCommand::Blob(BlobCommand::Versions(arguments)) => list::versions(&screen, arguments).await,
         ClientCommand::Blob(BlobCommand::Holders(arguments)) => list::holders(&screen, arguments).await,

@@ -112,7 +112,9 @@ pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
     let mut rows = Vec::new();
     flatten("", &status, &mut rows);
     if !arguments.all {
-        let is_of_origin = |name: &str| name.starts_with("cache.origins.") && (name.ends_with(".hit_rate") || name.ends_with(".url"));
+        let is_of_origin = |name: &str| {
+            name.starts_with("cache.origins.") && (name.ends_with(".hit_rate") || name.contains(".urls") || name.contains(".down"))
+        };
         rows.retain(|row| row.first().is_some_and(|name| BRIEF.contains(&name.as_str()) || is_of_origin(name)));
     }
     screen.raw(&if arguments.json { format!("{status}\n") } else { table(&rows) })?;

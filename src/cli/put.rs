@@ -22,9 +22,9 @@ use std::time::Duration;
 use awc::http::Method;
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use gossip_cdn_client::publish::is_hidden;
 use gossip_cdn_client::put::{Content, Upload, Uploaded};
-use gossip_cdn_model::ContentHash;
-use gossip_cdn_schema::keys::{base_name, path_of};
+use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::time::Span;
 use serde::Deserialize;
 use serde_json::Value;
@@ -105,7 +105,6 @@ struct Stored {
     url: String,
     /// When `url` expires, if it is a shared link.
     until: Option<String>,
-    blake3: ContentHash,
     /// On how many nodes it is durable, if copies were requested.
     copies: Option<u64>,
 }
@@ -226,31 +225,6 @@ async fn upload_each(
         ));
     }
     Ok(tally)
-}
-
-/// Whether an entry of a folder is hidden. What the user named is not.
-pub(crate) fn is_hidden(entry: &DirEntry) -> bool {
-    entry.depth() > 0 && is_hidden_name(&entry.file_name().to_string_lossy())
-}
-
-/// `.well-known` is meant for everybody (RFC 8615).
-fn is_hidden_name(name: &str) -> bool {
-    name.starts_with('.') && name != ".well-known"
-}
-
-/// Uploads the file at `path` in a local folder to the same path in a folder of a bucket. Returns its hash and its size.
-pub(crate) async fn upload_into(
-    screen: &Screen,
-    client: &Client,
-    to: &KeyRef,
-    folder: &Path,
-    path: &str,
-) -> Result<(ContentHash, u64), CommandError> {
-    let order =
-        UploadOrder { to: Some(to.clone()), is_public: false, has_thumbnails: false, expires: None, copies: None, timeout: COPIES_TIMEOUT };
-    let source = file_source(&folder.join(path), Some(base_name(path).to_owned()), Some(path.to_owned()))?;
-    let size = source.size.unwrap_or_default();
-    upload_one(screen, client, &order, Ok(source)).await.map(|done| (done.stored.blake3, size))
 }
 
 fn is_standard_input(path: &Path) -> bool {

@@ -1,59 +1,94 @@
-//! The commands for sites with releases: `publish`, `releases` and `rollback` (proposal 0050).
+//! The `site` command: creates, shows, changes, explains and removes sites (proposal 0059).
 
-mod folder;
-mod netlify;
-mod release;
+pub(crate) mod releases;
 
 use std::path::PathBuf;
 
-use awc::http::Method;
-use clap::Args;
-use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
+use awc::http::{Method, header};
+use clap::{Args, Subcommand};
+use gossip_cdn_model::bucket::site::{FileSource, Preset, SiteSettings};
 use gossip_cdn_schema::plural::counted;
-use gossip_cdn_schema::site::Release;
-use gossip_cdn_schema::site::traffic::SitesResponse;
-use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse};
+use gossip_cdn_schema::site::traffic::{SiteResponse, SitesResponse};
 
-use self::folder::Folder;
-use self::release::{Change, Source, read_head};
-use crate::bucket::{KeyRef, links, make, name};
-use crate::client::{Client, with_query};
+use crate::bucket::{links, make, name};
+use crate::client::{Client, collect, with_query};
 use crate::error::{CommandError, Tally};
-use crate::screen::{Screen, bytes, printable, table};
+use crate::screen::{Screen, Verbatim, printable, table};
 use crate::{Connection, Outcome};
 
-/// Arguments of `publish`.
+/// The subcommands of `site`.
+#[derive(Debug, Subcommand)]
+pub enum SiteCommand {
+    /// Create a site in front of a web server, a bucket or releases; all nodes serve it at once
+    #[command(
+        after_help = "Example: gossip-cdn site create blog --domain www.example.org --origin http://10.0.0.5 --preset wordpress\n         \
+                            gossip-cdn site create photos --domain photos.example.org --plain"
+    )]
+    Create(CreateArgs),
+    /// List the host names of all sites
+    #[command(after_help = "Example: gossip-cdn site ls")]
+    Ls(LsArgs),
+    /// Print a site as a file that `apply` takes
+    #[command(after_help = "Example: gossip-cdn site show blog > blog.toml")]
+    Show(ShowArgs),
+    /// Create or replace a site from a TOML file with its domains, origins and rules; a wrong file changes nothing
+    #[command(after_help = "Example: gossip-cdn site apply blog blog.toml")]
+    Apply(ApplyArgs),
+    /// Let the proxy rules in a site's releases lead to these servers
+    #[command(after_help = "Example: gossip-cdn site allow-proxy blog https://api.example.org")]
+    AllowProxy(AllowProxyArgs),
+    /// Say which rules match a URL, where its request goes, and why its response is or is not cached
+    ///
+    /// If the request goes to an origin, the node sends it there once, and stores nothing.
+    #[command(after_help = "Example: gossip-cdn site explain https://www.example.org/news/ --header 'Cookie: _ga=1'")]
+    Explain(ExplainArgs),
+    /// Remove a site with its names and rules; its bucket stays
+    #[command(after_help = "Example: gossip-cdn site rm blog")]
+    Rm(Named),
+    /// List the releases and the previews of a site
+    #[command(after_help = "Example: gossip-cdn site releases blog")]
+    Releases(releases::ReleasesArgs),
+    /// Make an earlier release of a site live again
+    #[command(after_help = "Example: gossip-cdn site rollback blog")]
+    Rollback(releases::RollbackArgs),
+}
+
+/// The site that a command is about.
 #[derive(Debug, Args)]
-pub struct PublishArgs {
-    /// The folder with the built site. Names that start with a dot are left out, except .well-known
-    #[arg(value_name = "FOLDER")]
-    folder: PathBuf,
-    /// The site's bucket, which is created if it is missing
+pub struct Named {
+    /// The name of the site, which is also that of its bucket
     #[arg(value_name = "SITE", value_parser = name)]
     site: String,
-    /// Publish a preview of this name instead, such as pr-7. It is served under the site's *. domain for 30 days
-    #[arg(long, value_name = "NAME", value_parser = label)]
-    preview: Option<String>,
-    /// Serve the site under this host name at all your nodes from now on; *.example.org serves its previews, and is
-    /// the only form allowed with --preview. May be given several times, and needs the admin right
-    #[arg(long, value_name = "NAME")]
-    domain: Vec<String>,
-    /// Stop serving the site under this host name
-    #[arg(long, value_name = "NAME")]
-    remove_domain: Vec<String>,
-    /// Delete all earlier releases and previews, and the old files that open tabs may still ask for
-    #[arg(long, conflicts_with = "preview")]
-    forget: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Arguments of `releases`.
+/// Arguments of `site create`.
 #[derive(Debug, Args)]
-pub struct ReleasesArgs {
-    /// The site's bucket
-    #[arg(value_name = "SITE", value_parser = name)]
-    site: String,
+pub struct CreateArgs {
+    #[command(flatten)]
+    named: Named,
+    /// A host name of the site; may be given several times
+    #[arg(long, value_name = "NAME", required = true)]
+    domain: Vec<String>,
+    /// A host name that redirects to the first domain; may be given several times
+    #[arg(long, value_name = "NAME")]
+    redirect_from: Vec<String>,
+    /// The base URL of the web server to cache. Further ones are its backups [default: serve releases]
+    #[arg(long, value_name = "URL")]
+    origin: Vec<String>,
+    /// Shipped rules for that server: wordpress, or mirror for a server that has only public files
+    #[arg(long, value_name = "NAME", value_parser = preset, requires = "origin")]
+    preset: Option<Preset>,
+    /// Serve the objects of the bucket as they are, to those who may read them
+    #[arg(long)]
+    plain: bool,
+}
+
+/// Arguments of `site ls`.
+#[derive(Debug, Args)]
+pub struct LsArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -61,126 +96,163 @@ pub struct ReleasesArgs {
     connection: Connection,
 }
 
-/// Arguments of `rollback`.
+/// Arguments of `site show`.
 #[derive(Debug, Args)]
-pub struct RollbackArgs {
-    /// The site's bucket
-    #[arg(value_name = "SITE", value_parser = name)]
-    site: String,
-    /// The number of the release to go back to [default: the one before the live one]
-    #[arg(long, value_name = "NUMBER")]
-    to: Option<u64>,
+pub struct ShowArgs {
+    #[command(flatten)]
+    named: Named,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Arguments of `site apply`.
+#[derive(Debug, Args)]
+pub struct ApplyArgs {
+    #[command(flatten)]
+    named: Named,
+    /// The site file
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+/// Arguments of `site allow-proxy`.
+#[derive(Debug, Args)]
+pub struct AllowProxyArgs {
+    #[command(flatten)]
+    named: Named,
+    /// The base URLs of the servers
+    #[arg(value_name = "URL", required = true)]
+    urls: Vec<String>,
+}
+
+/// Arguments of `site explain`.
+#[derive(Debug, Args)]
+pub struct ExplainArgs {
+    /// The URL as visitors request it
+    #[arg(value_name = "URL")]
+    url: String,
+    /// A header of the request; may be given several times
+    #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
+    headers: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
-fn label(text: &str) -> Result<String, &'static str> {
-    let is_label = (1..=63).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-    is_label.then(|| text.to_owned()).ok_or("use 1 to 63 lowercase letters, digits and hyphens")
+fn preset(text: &str) -> Result<Preset, String> {
+    serde_json::from_value(text.into()).map_err(|error| error.to_string())
 }
 
-pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome {
-    let PublishArgs { folder, site, preview, domain, remove_domain, forget, connection } = arguments;
-    if let Some(plain) = domain.iter().find(|name| preview.is_some() && !name.starts_with("*.")) {
-        return Err(CommandError::Usage(format!(
-            "{plain} would show the live release, not the preview; with --preview, give a domain such as '*.preview.example.org'"
-        )));
+pub(crate) async fn run(screen: &Screen, command: SiteCommand) -> Outcome {
+    match command {
+        SiteCommand::Create(arguments) => create(screen, arguments).await,
+        SiteCommand::Ls(arguments) => list(screen, arguments).await,
+        SiteCommand::Show(arguments) => show(screen, arguments).await,
+        SiteCommand::Apply(arguments) => apply(screen, arguments).await,
+        SiteCommand::AllowProxy(AllowProxyArgs { named, urls }) => {
+            let path = with_query(&path_of(&named.site), &[("proxy", Some(urls.join(",")))]);
+            let rollout = named.connection.admin().await?.change(Method::PATCH, &path).await?;
+            screen.note(&format!("the proxy rules of {} may now lead to {}", named.site, counted(urls.len(), "more server")));
+            Ok(report_rollout(screen, &rollout))
+        }
+        SiteCommand::Explain(arguments) => explain(screen, arguments).await,
+        SiteCommand::Rm(named) => {
+            let rollout = named.connection.admin().await?.change(Method::DELETE, &path_of(&named.site)).await?;
+            screen.note(&format!("the site is removed; its bucket stays until `gossip-cdn bucket rm -r {}`", named.site));
+            Ok(report_rollout(screen, &rollout))
+        }
+        SiteCommand::Releases(arguments) => releases::releases(screen, arguments).await,
+        SiteCommand::Rollback(arguments) => releases::rollback(screen, arguments).await,
     }
-    let folder = Folder::read(screen, folder).await?;
-    let client = if domain.is_empty() && remove_domain.is_empty() { connection.client().await? } else { connection.admin().await? };
-    let bucket = make(&client, &site, None).await?;
-    let is_site = bucket.site;
-    if !is_site {
-        check_new(&client, &site, preview.is_some()).await?;
+}
+
+fn path_of(site: &str) -> String {
+    format!("/-/sites/{site}")
+}
+
+async fn create(screen: &Screen, CreateArgs { named, domain, redirect_from, origin, preset, plain }: CreateArgs) -> Outcome {
+    let lowercase = |names: Vec<String>| names.iter().map(|name| name.to_ascii_lowercase()).collect();
+    let settings = SiteSettings {
+        domains: lowercase(domain),
+        redirect_from: lowercase(redirect_from),
+        files: if plain { FileSource::Bucket } else { FileSource::Releases },
+        preset,
+        ..if origin.is_empty() { SiteSettings::default() } else { SiteSettings::in_front_of(origin) }
+    };
+    let client = named.connection.admin().await?;
+    let send = || client.write(Method::PUT, &format!("{}?new=true", path_of(&named.site))).send_json(&settings);
+    let rollout = client.parse(&collect(client.persist(send).await?).await?)?;
+    report_stored(screen, &client, &named.site, &rollout).await
+}
+
+async fn apply(screen: &Screen, ApplyArgs { named, file }: ApplyArgs) -> Outcome {
+    let text = std::fs::read(&file).map_err(|error| CommandError::of_file("read", &file, &error))?;
+    let client = named.connection.admin().await?;
+    let send = || client.write(Method::PUT, &path_of(&named.site)).content_type("application/toml").send_body(text.clone());
+    let response = match client.persist(send).await {
+        Err(CommandError::Failed(why)) => return Err(CommandError::Failed(format!("{}: {why}", file.display()))),
+        response => response?,
+    };
+    report_stored(screen, &client, &named.site, &client.parse(&collect(response).await?)?).await
+}
+
+async fn report_stored(screen: &Screen, client: &Client, site: &str, rollout: &RolloutResponse) -> Outcome {
+    screen.note(&format!("the site {site} is served by {}", counted(rollout.confirmed, "node")));
+    links(client, &make(client, site, None).await?, None).iter().try_for_each(|link| screen.line(link))?;
+    Ok(report_rollout(screen, rollout))
+}
+
+/// Names the nodes that do not serve a change yet. If a live one is among them, the outcome is undecided.
+fn report_rollout(screen: &Screen, RolloutResponse { pending, absent, hidden, .. }: &RolloutResponse) -> Tally {
+    let mut tally = Tally::default();
+    for name in hidden {
+        screen.note(&printable(&format!("{name} does not show the release on its first page, because a rule of the site answers that")));
     }
-    if let Some(preview) = &preview {
-        check_preview_names(&client, &bucket, &domain, preview).await?;
+    if !absent.is_empty() {
+        screen.note(&printable(&format!("these nodes are down, and follow when they are back: {}", absent.join(", "))));
     }
-    // The settings are checked first and changed last, so a failure shows visitors nothing new.
-    let names = |names: Vec<String>| (!names.is_empty()).then(|| names.join(",").to_ascii_lowercase());
-    let settings = [("domain", names(domain)), ("remove_domain", names(remove_domain)), ("site", (!is_site).then(|| "true".to_owned()))];
-    let patch = settings.iter().any(|(_, value)| value.is_some()).then(|| with_query(&format!("/-/buckets/{site}"), &settings));
-    if let Some(patch) = &patch {
-        client.change::<BucketResponse>(Method::PATCH, &format!("{patch}&dry_run=true")).await?;
+    if !pending.is_empty() {
+        let warning = printable(&format!("these nodes do not serve it yet: {}; their logs and `doctor` say why", pending.join(", ")));
+        screen.note(&warning);
+        tally.add(CommandError::Undecided(warning));
     }
-    let change = Change { site: &site, source: Source::Folder(&folder), preview: preview.as_deref(), forgets: forget };
-    let (release, sent) = change.apply(screen, &client).await?;
-    let bucket = if let Some(patch) = &patch { client.change(Method::PATCH, patch).await? } else { bucket };
-    if forget && bucket.keep_versions != "off" {
-        screen.note("visitors no longer get the old files, but the bucket still keeps them as versions");
+    tally
+}
+
+async fn list(screen: &Screen, LsArgs { json, connection }: LsArgs) -> Outcome {
+    let listed: Verbatim<SitesResponse> = connection.client().await?.json("/-/sites").await?;
+    let mut rows = vec![["NAME", "SITE", "SERVES", "REQUESTS IN AN HOUR"].map(str::to_owned).to_vec()];
+    for SiteResponse { name, site, redirects_to, bucket, origin, minutes } in listed.read.sites {
+        let sources = [redirects_to.map(|to| format!("a redirect to {to}")), bucket.map(|_| "its files".to_owned()), origin];
+        let requests = minutes.iter().map(|minute| minute.requests).sum::<u64>();
+        rows.push(vec![name, site, Vec::from_iter(sources.into_iter().flatten()).join(", "), requests.to_string()]);
     }
-    let what = preview.as_ref().map_or(format!("release {} is live", release.number), |name| format!("the preview {name} is ready"));
-    screen.note(&format!("{what}: {}, {sent} sent", counted(release.files, "file")));
-    let links = links(&client, &bucket, preview.as_deref());
-    if links.is_empty() {
-        let example = if preview.is_some() { "'*.preview.example.org'" } else { "www.example.org" };
-        screen.note(&format!("it has no host name at this node; publish it again with --domain {example}"));
-    }
-    if preview.is_some() && links.iter().any(|link| link.starts_with("https:")) {
-        screen.note("a preview opens over HTTPS only with a wildcard certificate, from --tls-cert or a proxy; --acme gets none for it");
-    }
-    for link in &links {
-        screen.line(link)?;
-    }
+    screen.raw(&if json { format!("{}\n", listed.json) } else { table(&rows) }).map(|()| Tally::default())
+}
+
+async fn show(screen: &Screen, ShowArgs { named, json }: ShowArgs) -> Outcome {
+    let client = named.connection.admin().await?;
+    let accepted = if json { "application/json" } else { "application/toml" };
+    let response = client.persist(|| client.read(&path_of(&named.site)).insert_header((header::ACCEPT, accepted)).send()).await?;
+    String::from_utf8_lossy(&collect(response).await?).lines().try_for_each(|line| screen.line(&printable(line)))?;
     Ok(Tally::default())
 }
 
-/// Fails if a host name of a preview leads to something else. An exact name comes before one with a `*`.
-async fn check_preview_names(client: &Client, bucket: &BucketResponse, added: &[String], preview: &str) -> Result<(), CommandError> {
-    // A key for one site may not list the names of the others.
-    let all = match client.json::<SitesResponse>("/-/sites").await {
-        Err(CommandError::Denied(_)) => Vec::new(),
-        listed => listed?.sites,
-    };
-    let is_taken = |host: &String| bucket.site_names.contains(host) || all.iter().any(|site| site.name == *host);
-    let parents = bucket.site_names.iter().chain(added).filter_map(|name| name.strip_prefix('*'));
-    match parents.map(|parent| format!("{preview}{parent}").to_ascii_lowercase()).find(is_taken) {
-        None => Ok(()),
-        Some(host) => Err(CommandError::Conflict(format!(
-            "{} shows a live site, so it cannot show this preview; give the preview another name",
-            printable(&host)
-        ))),
+async fn explain(screen: &Screen, ExplainArgs { url, headers, json, connection }: ExplainArgs) -> Outcome {
+    let client = connection.admin().await?;
+    let response = client.success(client.write(Method::POST, "/-/explain").send_json(&ExplainRequest { url, headers })).await?;
+    let said: Verbatim<ExplainResponse> = client.parse(&collect(response).await?)?;
+    if json {
+        return screen.line(&said.json.to_string()).map(|()| Tally::default());
     }
-}
-
-/// Fails unless a bucket that is no site may become one.
-async fn check_new(client: &Client, site: &str, is_preview: bool) -> Result<(), CommandError> {
-    let top = KeyRef { bucket: site.to_owned(), key: String::new() }.pages(false).next(client).await?;
-    let has_files = |top: KeysResponse| !top.objects.is_empty() || top.folders.iter().any(|folder| folder != "-/");
-    let why = if top.is_some_and(|top| has_files(top.read)) {
-        "has other files; publish into a new or empty bucket"
-    } else if is_preview && !read_head(client, site).await?.0.releases.is_empty() {
-        "was made private, and a preview would show its last release again; publish a release first"
-    } else {
-        return Ok(());
-    };
-    Err(CommandError::Conflict(format!("the bucket {site} {why}")))
-}
-
-pub(crate) async fn releases(screen: &Screen, ReleasesArgs { site, json, connection }: ReleasesArgs) -> Outcome {
-    let (head, tag) = read_head(&connection.client().await?, &site).await?;
-    if tag.is_none() {
-        return Err(CommandError::NotFound(format!("{site} has no releases; `gossip-cdn publish FOLDER {site}` makes one")));
+    let ExplainResponse { site, rules, access, source, caching } = said.read;
+    for (heading, lines) in [("site", vec![site]), ("matches", rules), ("needs", access), ("source", vec![source]), ("cache", caching)] {
+        for (at, line) in lines.iter().enumerate() {
+            screen.line(&format!("{:9}{}", if at == 0 { heading } else { "" }, printable(line)))?;
+        }
     }
-    let row = |Release { number, created, files, bytes: size, rollback_of, .. }: &Release, state: &str| {
-        let rollback = rollback_of.map(|original| format!("rollback to {original}"));
-        let note =
-            [state, rollback.as_deref().unwrap_or_default()].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(", ");
-        vec![number.to_string(), rfc3339(*created), files.to_string(), bytes(*size), printable(&note)]
-    };
-    let mut rows = vec![["RELEASE", "PUBLISHED", "FILES", "SIZE", "STATE"].map(str::to_owned).to_vec()];
-    rows.extend(head.releases.iter().enumerate().map(|(at, release)| row(release, if at == 0 { "live" } else { "" })));
-    rows.extend(head.previews.iter().map(|(name, release)| row(release, &format!("preview {name}"))));
-    screen.raw(&if json { format!("{}\n", serde_json::json!(head)) } else { table(&rows) }).map(|()| Tally::default())
-}
-
-pub(crate) async fn rollback(screen: &Screen, RollbackArgs { site, to, connection }: RollbackArgs) -> Outcome {
-    let client = connection.client().await?;
-    // The target is chosen once, so that two people who roll back at the same time do not go back twice.
-    let (head, _) = read_head(&client, &site).await?;
-    let target = to.map_or(head.previous(), |number| head.releases.iter().find(|release| release.number == number));
-    let target = target.ok_or_else(|| release::no_release(&site))?;
-    let (release, _) =
-        Change { site: &site, source: Source::Release(target.number), preview: None, forgets: false }.apply(screen, &client).await?;
-    screen.line(&format!("release {} is live, with the files of release {}", release.number, release.original())).map(|()| Tally::default())
+    Ok(Tally::default())
 }

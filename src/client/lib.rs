@@ -1,4 +1,5 @@
-//! A client for Gossip CDN: verified uploads and downloads, lists, events and messages. Start with [`Client`].
+//! A client for Gossip CDN: verified uploads and downloads, lists, events, messages and releases of sites. Start with
+//! [`Client`].
 //!
 //! The futures are not `Send`. Run them in an actix system, or in a `LocalSet` of Tokio.
 //!
@@ -28,6 +29,7 @@ pub mod events;
 pub mod get;
 mod list;
 mod messages;
+pub mod publish;
 #[doc(hidden)]
 pub mod put;
 

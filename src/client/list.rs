@@ -1,6 +1,7 @@
 //! Lists, finds and deletes blobs and the objects in buckets.
 
 use awc::http::Method;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_model::{BlobId, ContentHash};
 use gossip_cdn_schema::keys::path_of;
 use serde::Deserialize;
@@ -50,6 +51,15 @@ pub struct Page<T> {
 }
 
 impl Client {
+    /// Deletes objects of a bucket, several at a time. One that is gone already is no error.
+    pub async fn delete_objects(&self, bucket: &str, keys: impl Iterator<Item = &String>) -> Result<(), Error> {
+        let delete = async |key: &String| match self.perform(Method::DELETE, &path_of(bucket, key)).await {
+            Err(Error::NotFound(_)) => Ok(()),
+            deleted => deleted.map(drop),
+        };
+        stream::iter(keys).map(&delete).buffer_unordered(16).try_collect().await
+    }
+
     /// Lists the blobs that are in no bucket, newest first.
     pub async fn list(&self, after: Option<&str>) -> Result<Page<Blob>, Error> {
         self.json(&with_query("/blobs", &[("after", after.map(Into::into))])).await

@@ -9,6 +9,7 @@
 //! 4. Each failure logs one line. The pause between attempts grows from `FIRST_PAUSE` to `LONGEST_PAUSE`. During
 //!    a pause, the node still takes a certificate that another node has obtained.
 //! 5. After an expulsion, and under a new network secret, every certificate is due at once, and gets a new key.
+//! 6. A preview gets a certificate only while few were issued lately, so that the authority's limit remains for sites.
 
 mod calls;
 mod certificates;
@@ -21,7 +22,7 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_schema::time::rfc3339;
@@ -52,6 +53,10 @@ const LONGEST_LOOK: Duration = Duration::from_secs(5);
 const MEETING: Duration = Duration::from_secs(3);
 /// After this time, a node stops waiting for a home that does not manage to get the certificate.
 const TAKEOVER: Duration = Duration::from_mins(10);
+/// Let's Encrypt issues 50 certificates for a domain in this time.
+const WEEK: Duration = Duration::from_hours(7 * 24);
+/// With so many certificates in a week, previews get no further ones.
+const MAX_FOR_PREVIEWS: usize = 25;
 /// How long the authority may take to check the name, and to issue the certificate. A guess.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_mins(2));
 
@@ -109,6 +114,13 @@ pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, names
     }
 }
 
+/// How many files in the folder of the certificates were written within [`WEEK`]. Each node stores each certificate.
+fn issued_lately(folder: &std::path::Path) -> usize {
+    let since = UNIX_EPOCH + Duration::from_millis(crate::wall().0).saturating_sub(WEEK);
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    files.filter(|file| file.metadata().and_then(|metadata| metadata.modified()).is_ok_and(|time| time > since)).count()
+}
+
 /// Gets the certificate of one name, and renews it.
 struct Renewer {
     name: String,
@@ -137,6 +149,9 @@ impl Renewer {
             let renewed = self.renew().await;
             let valid_until = self.certificates.issued(name).map(|issued| rfc3339(issued.until));
             if let Err(fault) = renewed {
+                if matches!(&fault, AcmeError::Authority(instant_acme::Error::Api(problem)) if problem.status == Some(429)) {
+                    pause = LONGEST_PAUSE;
+                }
                 tracing::error!(name, valid_until, "cannot get a certificate: {fault}; retrying in {} s", pause.as_secs());
                 self.certificates.change(name, |slot| slot.paused_until = Some(Instant::now() + pause));
                 pause = (pause * 4).min(LONGEST_PAUSE);
@@ -161,11 +176,17 @@ impl Renewer {
             let goes_first = |(answer, ranks_first): &(Answer, bool)| {
                 answer.is_ordering || *ranks_first && !answer.is_paused && start.elapsed() < TAKEOVER
             };
-            if !self.certificates.is_paused(&self.name) && !answers.iter().any(goes_first) {
+            if !self.certificates.is_paused(&self.name) && !answers.iter().any(goes_first) && !self.must_leave_orders_to_sites().await {
                 return true;
             }
             sleep((start.elapsed() / 10).clamp(LOOK, LONGEST_LOOK)).await;
         }
+    }
+
+    async fn must_leave_orders_to_sites(&self) -> bool {
+        let is_preview = self.service.sites.find(|| Some(self.name.clone())).is_some_and(|name| name.preview.is_some());
+        let folder = self.certificates.folder.clone();
+        is_preview && spawn_blocking(move || issued_lately(&folder) >= MAX_FOR_PREVIEWS).await.unwrap_or(true)
     }
 
     fn question(&self, challenge: Option<Vec<u8>>) -> Question {

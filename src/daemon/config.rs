@@ -11,13 +11,11 @@ mod flags;
 mod hosts;
 mod join;
 mod lan;
-mod origins;
 mod peers;
 mod remote_tier;
 mod root_key;
 mod secret;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::unix::fs::PermissionsExt as _;
@@ -28,7 +26,6 @@ use clap::Args;
 pub use demo::DemoConfig;
 pub use flags::NodeArgs;
 use flags::read_file;
-use gossip_cdn_cache::OriginConfig;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::model::admission::Invitation;
@@ -43,7 +40,6 @@ use gossip_cdn_service::Settings;
 use gossip_cdn_service::auth::{FAILED_LOGINS, LinkAliases, RootKey};
 use gossip_cdn_store::{Pace, Reserve};
 pub use lan::LanSetting;
-pub use origins::OriginSources;
 use rustls::pki_types::DnsName;
 
 pub use self::remote_tier::{Provider, RemoteTierConfig};
@@ -147,12 +143,6 @@ pub struct NodeConfig {
     pub relay_rate: u64,
     /// Host names that requests may use, besides IP addresses, `localhost` and the advertised name.
     pub hosts: Vec<String>,
-    /// The buckets that have host names of their own, by these names in lower case.
-    pub sites: BTreeMap<String, String>,
-    /// The web servers that the node caches, by the host names of their clients in lower case.
-    pub origins: BTreeMap<String, OriginConfig>,
-    /// Where they come from, so that they can be read again.
-    pub origin_sources: OriginSources,
     /// Other origins whose pages may write here.
     pub allow_origin: Vec<String>,
     /// The key that locks the node.
@@ -219,8 +209,6 @@ impl NodeConfig {
         let secrets = secret::find(&flags.secret_variables, &file)?;
         let warnings = warnings(&flags, &by_hand, &file, key.is_some());
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
-        let origin_sources = OriginSources::new(&flags);
-        let origins = origin_sources.read(&file)?;
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
@@ -234,7 +222,8 @@ impl NodeConfig {
         let scrub_rate = flags.scrub_rate.or(file.scrub_rate).unwrap_or(SCRUB_RATE);
         let cache = within("--cache", flags.cache.or(file.cache).unwrap_or(CACHE), CACHE_LEAST, CACHE_MOST)?;
         let workers = flags.workers.or(file.workers);
-        let (hosts, sites) = hosts::read(stronger(flags.host, file.host))?;
+        hosts::refuse_origins([flags.origin, flags.mirror, file.origin, file.mirror])?;
+        let hosts = hosts::read(stronger(flags.host, file.host))?;
         let (name, listen) = (flags.name.or(file.name), flags.listen.or(file.listen));
         let config = Self {
             is_name_given: name.is_some(),
@@ -268,9 +257,6 @@ impl NodeConfig {
             voters: within("--voters", flags.voters.or(file.voters).unwrap_or(MAX_VOTERS), 1, MAX_VOTERS)?,
             votes: !(flags.no_vote || file.no_vote),
             hosts,
-            sites,
-            origins,
-            origin_sources,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             key,
             buckets: stronger(flags.s3_bucket, file.s3_bucket).iter().flat_map(|names| names.split_whitespace()).map(Into::into).collect(),
@@ -343,7 +329,6 @@ impl NodeConfig {
             return Err(ConfigError("--data is empty: specify a folder".into()));
         }
         check_names(&self.cluster, &self.hosts)?;
-        hosts::check(self)?;
         if let Some(name) = self.buckets.iter().find(|name| !object::is_bucket_name(name)) {
             return Err(ConfigError(format!("--s3-bucket (S3_BUCKET) {name:?}: {}", object::ObjectError::Bucket)));
         }
@@ -413,7 +398,6 @@ impl NodeConfig {
             plain_keys: self.plain_keys,
             encrypted_disks: self.encrypted_disks,
             client_timeout: self.client_timeout,
-            sites: self.sites.clone(),
             own_names: hosts::own(self, &advertised.url),
         }
     }
@@ -671,9 +655,6 @@ mod tests {
             ("--public-url files.example.org", "--public-url"),
             ("--host a/b", "--host"),
             ("--host a=B", "--host"),
-            ("--host a=one --host A=two", "--host"),
-            ("--host a=site --advertise http://a:1", "--host"),
-            ("--host *.a.org=site --tls-name files.a.org", "--host"),
             ("--host *.0.0.1=site", "--host"),
             ("--allow-origin example.org", "--allow-origin"),
             ("--s3-bucket app,B", "S3_BUCKET"),

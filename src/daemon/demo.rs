@@ -2,10 +2,19 @@
 //!
 //! A restart with the same folder continues where the demo stopped.
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use futures_util::future::{join_all, select_all};
+use gossip_cdn_protocol::model::bucket::site::SiteSettings;
+use gossip_cdn_schema::site::admin::RolloutResponse;
 
 use super::{RunError, RunningNode, StartError, start};
 use crate::config::DemoConfig;
+
+/// How often the demo tries to create its site, and the pause in between. The nodes need a moment to form a network.
+const SITE_ATTEMPTS: usize = 300;
+const SITE_PAUSE: Duration = Duration::from_millis(200);
 
 /// A running demo.
 #[derive(Debug)]
@@ -50,7 +59,27 @@ async fn start_demo(config: DemoConfig) -> Result<RunningDemo, StartError> {
             }
         }
     }
+    if let Some((site, node)) = config.site().zip(demo.nodes.first())
+        && let Err(error) = create_site(node.address, &site, demo.nodes.len()).await
+    {
+        demo.stop().await;
+        return Err(error);
+    }
     Ok(demo)
+}
+
+/// Creates the site `cache` as a client would, and returns when so many nodes serve it.
+async fn create_site(node: SocketAddr, site: &SiteSettings, nodes: usize) -> Result<(), StartError> {
+    let client = awc::Client::builder().disable_timeout().finish();
+    for _ in 0..SITE_ATTEMPTS {
+        if let Ok(mut response) = client.put(format!("http://{node}/-/sites/cache")).send_json(site).await
+            && response.json::<RolloutResponse>().await.is_ok_and(|rollout| rollout.confirmed >= nodes)
+        {
+            return Ok(());
+        }
+        tokio::time::sleep(SITE_PAUSE).await;
+    }
+    Err(StartError::Config("--origin, --mirror: cannot create the site cache; try another folder with --data".to_owned()))
 }
 
 /// The same fault with a remedy that fits the demo, which has no `--listen`.

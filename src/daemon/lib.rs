@@ -18,7 +18,6 @@ mod enrolment;
 mod https;
 mod jobs;
 mod open_files;
-mod origins;
 mod peers;
 mod remote_tier;
 mod restore;
@@ -58,8 +57,8 @@ use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::jobs::{JobStates, expire, expire_covered_payloads, expire_multipart_uploads};
 use gossip_cdn_service::shutdown::Shutdown;
-use gossip_cdn_service::sites::Sites;
 use gossip_cdn_service::{Service, Settings};
+use gossip_cdn_sites::Sites;
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Trimmer, Writer};
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -355,13 +354,14 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
     let tasks = TaskTracker::new();
     let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
-    let cache = origins::open(&config, &dir, &store).await?;
+    let cache = open_cache(&config, &dir, &store).await?;
     let older_network = watch::Sender::new(None);
     spawn_seeds(&jobs, &config, &store, &handle, &older_network);
     let stores = (&store, scrub, jobs.states.clone(), Arc::clone(&cache), older_network.clone());
-    let (server, streams, service) = serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
+    let (server, streams, service, sites) =
+        serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
     let shutdown = service().shutdown;
-    spawn_service_jobs(&jobs, config, &service, &cache, renewed);
+    spawn_service_jobs(&jobs, &service, &cache, sites, renewed);
     tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
     Ok(RunningNode {
         id,
@@ -433,9 +433,9 @@ fn spawn_store_jobs(jobs: &Jobs, store: &Store, config: &NodeConfig) -> Result<S
 /// Starts the background jobs that need the service or the HTTP cache. Each makes a service of its own.
 fn spawn_service_jobs(
     jobs: &Jobs,
-    config: NodeConfig,
     service: &(impl Fn() -> Service + Clone + Send + 'static),
     cache: &Arc<Cache>,
+    sites: Arc<Sites>,
     certificates: Option<Arc<Certificates>>,
 ) {
     let make = service.clone();
@@ -445,26 +445,35 @@ fn spawn_service_jobs(
     let make = service.clone();
     jobs.spawn("links", async move || make().watch_links().await);
     let make = service.clone();
-    jobs.spawn("domains", async move || make().follow_domains().await);
+    jobs.spawn("domains", async move || make().follow_sites().await);
     let make = service.clone();
     let purged = Arc::clone(cache);
     jobs.spawn("purges", async move || Worker::new(purged, Data::new(make())).follow_purges().await);
-    let configured = Arc::clone(cache);
-    jobs.spawn("origins", move || origins::reload(config, configured));
+    let make = service.clone();
+    let kept = Arc::clone(&sites);
+    jobs.spawn("releases", move || kept.run(make()));
     if let Some(certificates) = certificates {
         let make = service.clone();
-        let cache = Arc::clone(cache);
-        jobs.spawn("certificates", move || {
-            let service = make();
-            let sites = Arc::clone(&service.sites);
-            acme::run(certificates, service, move || names_of_visitors(&sites, &cache))
-        });
+        jobs.spawn("certificates", move || acme::run(certificates, make(), move || sites.certified_names()));
     }
 }
 
-/// The host names of all sites and origins.
-fn names_of_visitors(sites: &Sites, cache: &Cache) -> Vec<String> {
-    [sites.names(None), cache.names()].concat()
+/// The HTTP cache in a data folder.
+async fn open_cache(config: &NodeConfig, data: &Path, store: &Store) -> std::io::Result<Arc<Cache>> {
+    let (folder, store, memory) = (data.join("cache"), store.clone(), config.cache_bytes / 2);
+    spawn_blocking(move || Cache::open(&folder, &store, memory)).await?
+}
+
+/// The sites of a node. No request under a site's name may reach an API, so they are read before the first one.
+fn open_sites(service: &Service, cache: &Arc<Cache>, certificates: Option<Arc<Certificates>>) -> Result<Arc<Sites>, StartError> {
+    service.refresh_sites().map_err(StartError::Unreadable)?;
+    let ordered = certificates.clone();
+    let lacks_certificate = move |name: &str| ordered.as_ref().is_some_and(|certificates| !certificates.is_valid(name, wall()));
+    let sites = Sites::new(Arc::clone(&service.sites), Arc::clone(cache), Box::new(lacks_certificate));
+    if let Some(certificates) = certificates {
+        certificates.set_names(sites.certified_names());
+    }
+    Ok(Arc::new(sites))
 }
 
 /// The admin key of a locked node. A node whose disk is full starts without one, because it can still serve reads.
@@ -610,7 +619,7 @@ fn serve(
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
-) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Clone + Send + use<>), StartError> {
+) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Clone + Send + use<>, Arc<Sites>), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let (own_names, max_waiting) = (settings.own_names.clone(), settings.max_requests);
@@ -634,12 +643,11 @@ fn serve(
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
-    let (first, origins) = (service(), Arc::clone(&cache));
-    // No request under a site's name may reach an API, so the names are read before the first one.
-    first.refresh_domains().map_err(StartError::Unreadable)?;
-    renewed.iter().for_each(|certificates| certificates.set_names(names_of_visitors(&first.sites, &cache)));
-    let (sites, https) = (Arc::clone(&first.sites), Data::new(Https { certificates: renewed.clone(), hsts: config.hsts }));
-    let is_for_visitors = move |name: &str| origins.origin(name).is_some() || sites.find(|| Some(name.to_owned())).is_some();
+    let first = service();
+    let sites = open_sites(&first, &cache, renewed.clone())?;
+    let (records, served) = (first.sites, Data::from(Arc::clone(&sites)));
+    let https = Data::new(Https { certificates: renewed.clone(), hsts: config.hsts });
+    let is_for_visitors = move |name: &str| records.find(|| Some(name.to_owned())).is_some();
     let tls = tls::chooser(store, Data::clone(&peers), certificate, renewed, is_for_visitors);
     let app = move || {
         // Each server thread makes its own service, because only that thread may use it.
@@ -648,6 +656,7 @@ fn serve(
             .configure(problem::configure)
             .app_data(Data::new(Worker::new(Arc::clone(&cache), Data::clone(&service))))
             .app_data(service)
+            .app_data(served.clone())
             .app_data(Data::new(ready.clone()))
             .app_data(guards.clone())
             .app_data(https.clone())
@@ -675,7 +684,7 @@ fn serve(
     })?;
     let handle = server.handle();
     actix_rt::spawn(server);
-    Ok((handle, streams, own_service))
+    Ok((handle, streams, own_service, sites))
 }
 
 /// Tells when the certificate for clients expires, wherever it comes from.

@@ -1,6 +1,4 @@
-//! Dispatches a request to the HTTP cache, a bucket's website, the S3 API, or the native API.
-
-use std::sync::Arc;
+//! Dispatches a request to a site, the S3 API, or the native API.
 
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -17,20 +15,23 @@ use gossip_cdn_server::guard::{self, Guards};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::sites::SiteName;
+use gossip_cdn_sites::Sites;
 
 use crate::acme::sharing;
 use crate::https::Https;
 
-/// Middleware. Origins and sites come before the APIs, because no request to their names may reach one.
+/// Middleware. Sites come before the APIs, because no request to their names may reach one.
 pub(super) async fn route(
     guards: Data<Guards>,
     worker: Data<cache::Worker>,
+    sites: Data<Sites>,
     https: Data<Https>,
     request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
     if let Some(call) = gossip::owner_call_of(request.request()) {
-        return Box::pin(serve_own_node(call, worker, &https, request)).await;
+        return Box::pin(serve_own_node(call, worker, &sites, &https, request)).await;
     }
     if request.conn_data::<Relayed>().is_some() && !Box::pin(is_between_nodes(request.request())).await {
         return Ok(request.error_response(Problem::new(
@@ -40,17 +41,16 @@ pub(super) async fn route(
         )));
     }
     // Other nodes name this one by its address, whatever that is.
-    let origin = worker.cache.origin_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
-    let is_visitor = origin.is_some() || http::Site::of(request.request()).is_some();
+    let site = site_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
     // A name such as `blog.localhost` may also be that of a bucket in the S3 API.
-    if is_readiness_check(request.request()) && (is_visitor || !s3::is_s3(request.request())) {
+    if is_readiness_check(request.request()) && (site.is_some() || !s3::is_s3(request.request())) {
         http::note_kind(request.request());
         return http::admit(request, next).await;
     }
-    if is_visitor {
-        return Box::pin(serve_visitor(request, worker, origin, &https)).await;
+    if let Some(name) = site {
+        return Box::pin(serve_visitor(request, &name, &sites, &worker, &https)).await;
     }
-    if let Err(problem) = check_api_host(request.request(), &guards, &worker) {
+    if let Err(problem) = check_api_host(request.request(), &guards) {
         return Ok(request.error_response(problem));
     }
     if request.version() == Version::HTTP_2 {
@@ -72,18 +72,15 @@ pub(super) async fn route(
     Ok(answer)
 }
 
-/// Checks that the APIs and the console may answer under the request's host name. At a node with sites or origins, that
+/// Checks that the APIs and the console may answer under the request's host name. At a node with sites, that
 /// must be a name that no site can get. Otherwise a site's script could later read what the console has stored there.
-fn check_api_host(request: &HttpRequest, guards: &Guards, worker: &cache::Worker) -> Result<(), Problem> {
+fn check_api_host(request: &HttpRequest, guards: &Guards) -> Result<(), Problem> {
     // No browser has the TLS key of a node.
     if gossip::caller_of(request).is_some() {
         return Ok(());
     }
     guard::check_host(request.head())?;
     let sites = request.app_data::<Data<Service>>().map(|service| &service.sites);
-    if let Some(sites) = sites.filter(|_| worker.cache.has_origins()) {
-        sites.on_hosting();
-    }
     if sites.is_none_or(|sites| sites.has_hosted()) && request.path() != "/healthz" {
         guards.hosts.check_reserved(request.head())?;
     }
@@ -94,15 +91,18 @@ fn check_api_host(request: &HttpRequest, guards: &Guards, worker: &cache::Worker
 async fn serve_own_node(
     call: OwnerCall,
     worker: Data<cache::Worker>,
+    sites: &Sites,
     https: &Https,
     mut request: ServiceRequest,
 ) -> actix_web::Result<ServiceResponse> {
     let peers = request.extract::<Data<PeerContext>>().await?;
+    let service = request.extract::<Data<Service>>().await?;
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
     let answer = match peers.admit(call, &request).await {
         Ok(caller) => match call {
-            OwnerCall::Cache => cache::answer_as_home(worker, &request, caller).await,
+            OwnerCall::Cache => cache::answer_as_home(worker, &request, caller, |site, name| sites.origin(site, name)).await,
+            OwnerCall::Rollout => sites.on_rollout(&service, body).await,
             OwnerCall::Purges => worker.on_purges(body).await,
             OwnerCall::Certificates => sharing::answer(body, https.certificates.as_deref()).await,
         },
@@ -111,34 +111,33 @@ async fn serve_own_node(
     Ok(ServiceResponse::new(request, answer.unwrap_or_else(HttpResponse::from_error)))
 }
 
-/// Answers a request under the name of an origin, or else of a site.
+/// What the host name of a request leads to, if a site has it.
+fn site_of(request: &HttpRequest) -> Option<SiteName> {
+    request.app_data::<Data<Service>>()?.sites.find(|| guard::host_name(request.head()))
+}
+
 async fn serve_visitor(
     mut request: ServiceRequest,
-    worker: Data<cache::Worker>,
-    origin: Option<Arc<cache::Origin>>,
+    name: &SiteName,
+    sites: &Sites,
+    worker: &Data<cache::Worker>,
     https: &Https,
 ) -> actix_web::Result<ServiceResponse> {
-    let (body, (request, _)) = (request.extract::<Payload>().await?, request.into_parts());
-    let mut answer = match (https.redirect(&request), origin) {
+    let body = request.extract::<Payload>().await?;
+    let (request, _) = request.into_parts();
+    // An origin has its own rules for CORS.
+    let cors = name.record.settings.origins.is_empty().then(|| s3::Cors::of(&request)).flatten();
+    let mut answer = match (https.redirect(&request), &cors) {
         (Some(redirect), _) => redirect,
-        (None, Some(origin)) => http::serve_origin(&request, body, worker, origin).await,
-        (None, None) => serve_site(&request, &worker).await,
+        (None, Some(cors)) if request.method() == Method::OPTIONS => cors.preflight(),
+        (None, _) => http::serve_visitor(&request, body, name, sites, worker).await,
     };
+    if let Some(cors) = cors {
+        cors.apply(answer.headers_mut());
+    }
     https.add_hsts(&request, &mut answer);
     // `into_response` would drop the response's error, from which the error page is made.
     Ok(ServiceResponse::new(request, answer))
-}
-
-async fn serve_site(request: &HttpRequest, worker: &cache::Worker) -> HttpResponse {
-    let cors = s3::Cors::of(request);
-    let mut answer = match (http::Site::of(request), &cors) {
-        (_, Some(cors)) if request.method() == Method::OPTIONS => cors.preflight(),
-        (Some(site), _) => site.serve(worker).await,
-        // The name has just been removed.
-        (None, _) => HttpResponse::MisdirectedRequest().finish(),
-    };
-    cors.into_iter().for_each(|cors| cors.apply(answer.headers_mut()));
-    answer
 }
 
 async fn dispatch(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
@@ -160,7 +159,7 @@ async fn is_between_nodes(request: &HttpRequest) -> bool {
     let (Some(service), Some(caller)) = (request.app_data::<Data<Service>>(), gossip::caller_of(request)) else { return false };
     let trusts = async || service.trusts(caller).await.ok().flatten();
     match (request.method(), request.path()) {
-        _ if http::Site::of(request).is_some() => false,
+        _ if site_of(request).is_some() => false,
         _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts().await == Some(true),
         // These routes check the caller themselves, and let a newcomer show its admission.
         (&Method::POST, path) => path.strip_prefix("/gossip/").is_some_and(|name| gossip::route_names().any(|route| route == name)),

@@ -5,14 +5,12 @@ pub(crate) mod versions;
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
-use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, Consistency, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::guard::{Guards, host_name};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::{Error, Service};
@@ -66,13 +64,6 @@ pub(crate) struct BucketChange {
     max_retention: Option<String>,
     /// Whether a key that may upload may also make its objects public, with the ACL `public-read`.
     public_uploads: Option<bool>,
-    /// Whether the bucket is a site with releases, as `gossip-cdn publish` makes them. `public=false` ends that too.
-    site: Option<bool>,
-    /// Host names under which all your nodes are to serve the site, separated by commas. This needs the admin right without
-    /// a bucket.
-    domain: Option<String>,
-    /// Such names to remove. This needs the same right.
-    remove_domain: Option<String>,
     /// Only check the values, and change nothing.
     dry_run: Option<bool>,
     /// The consistency mode. Only an empty bucket can become strong.
@@ -166,15 +157,12 @@ pub(crate) async fn change_bucket(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     check_mode(&service, change.consistency)?;
-    if change.domain.is_some() || change.remove_domain.is_some() {
-        auth::check(&request, Right::Admin, Resource::Node)?;
-    }
-    let apply = |config: &mut BucketConfig| change.apply(config).and_then(|()| change.apply_to_site(config, &name, &request));
+    let apply = |config: &mut BucketConfig| change.apply(config);
     if change.dry_run == Some(true) {
         service.buckets.check_configure(&name, apply).await?;
     } else {
         service.buckets.configure(&name, apply).await?;
-        service.refresh_domains()?;
+        service.refresh_sites()?;
     }
     Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
 }
@@ -207,6 +195,9 @@ impl BucketChange {
         }
         if self.public == Some(false) && self.prefix.is_empty() {
             config.policy = None;
+            if config.has_releases() && config.site.take().is_some_and(|site| !site.origins.is_empty() || !site.rules.is_empty()) {
+                return invalid("The bucket's site has origins or rules, which would be lost. Remove it with `gossip-cdn site rm` first.");
+            }
         }
         if self.public == Some(false)
             && config.policy_in_force().read.iter().any(|open| open.starts_with(&self.prefix) || self.prefix.starts_with(open))
@@ -234,38 +225,6 @@ impl BucketChange {
         config.is_eventual = self.consistency.map_or(config.is_eventual, |mode| mode == Consistency::Eventual);
         Ok(())
     }
-
-    fn apply_to_site(&self, config: &mut BucketConfig, bucket: &str, request: &HttpRequest) -> Result<(), Error> {
-        let before = config.site.take();
-        let is_site = self.site.unwrap_or(before.is_some() && !(self.public == Some(false) && self.prefix.is_empty()));
-        let mut site = before.unwrap_or_default();
-        let mut removed = self.remove_domain.iter().flat_map(|names| names.split(','));
-        if let Some(name) = removed.find(|name| !site.domains.remove(*name)) {
-            return Err(Error::NotFound("no-domain", format!("This site has no domain {name}. A name from --host ends with that flag.")));
-        }
-        for name in self.domain.iter().flat_map(|names| names.split(',')) {
-            if !is_site {
-                return Err(Error::Invalid("bad-settings", "Only a site with releases can have a domain. Add site=true.".to_owned()));
-            }
-            if request.app_data::<Data<Worker>>().is_some_and(|worker| worker.cache.origin(name).is_some()) {
-                return Err(Error::Conflict("domain-taken", format!("{name} is the name of an origin. Remove it from --origin first.")));
-            }
-            check_reserved_host(request)?;
-            auth::service_of(request)?.add_domain(&mut site, bucket, name)?;
-        }
-        config.site = is_site.then_some(site);
-        Ok(())
-    }
-}
-
-/// Refuses a new domain if the client would lose the API by it, because it uses a name that the node does not know.
-fn check_reserved_host(request: &HttpRequest) -> Result<(), Error> {
-    if request.app_data::<Data<Guards>>().is_some_and(|guards| guards.hosts.check_reserved(request.head()).is_ok()) {
-        return Ok(());
-    }
-    let name = host_name(request.head()).unwrap_or_default();
-    let why = format!("A node with a site serves its API only under its own names. Start your nodes with --host {name} first.");
-    Err(Error::Conflict("unknown-host", why))
 }
 
 /// Refuses a mode that this node's buckets cannot have.
@@ -290,6 +249,8 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
     // The usage reveals something about all objects, so a key that covers only a prefix does not get it.
     let (principal, rights) = (auth::principal(request), [Right::Read, Right::Create, Right::Admin]);
     let may_see_usage = rights.into_iter().any(|right| service.allows(&principal, right, Resource::Bucket(&bucket.name)));
+    let may_publish = service.allows(&principal, Right::Create, Resource::PartOf(&bucket.name));
+    let origins = bucket.config.site.iter().filter(|_| may_publish).flat_map(|site| site.origins.values());
     Ok(BucketResponse {
         usage: may_see_usage.then(|| service.buckets.usage(&bucket)).transpose()?,
         url: base_url_of(request, &service.settings) + &path_of(&bucket.name, ""),
@@ -298,8 +259,9 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         public: bucket.config.is_public(""),
         listable: bucket.config.is_listable || bucket.config.may_all_list(""),
         public_uploads: bucket.config.allows_public_uploads,
-        site: bucket.config.site.is_some(),
-        site_names: service.sites.names(Some(&bucket.name)),
+        site: bucket.config.has_releases(),
+        site_names: service.sites.domains_of(&bucket.name),
+        site_origins: origins.filter_map(|origin| Some(origin.urls.first()?.trim_end_matches('/').to_owned())).collect(),
         keep_versions: versions::kept(&bucket.config),
         max_retention: bucket.config.max_retention_days.map_or_else(|| "none".to_owned(), |days| format!("{days}d")),
         public_prefixes: bucket.config.public_prefixes().into_iter().filter(|prefix| !prefix.is_empty()).collect(),

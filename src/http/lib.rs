@@ -10,7 +10,7 @@
 //! | `blobs` | uploads, downloads, deletes and lists of blobs |
 //! | `buckets` | objects in buckets, and bucket settings |
 //! | `site` | buckets as static web sites, with folder listings and zip archives |
-//! | `origins` | requests for the HTTP cache, its purges and its metrics |
+//! | `origins` | the purges and the metrics of the HTTP cache |
 //! | `auth`, `shares` | the rights that routes declare; shared links |
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the console |
@@ -68,8 +68,7 @@ use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::objects;
 use self::key_path::KeyPath;
 pub use self::operations::note_kind;
-pub use self::origins::serve_origin;
-pub use self::site::Site;
+pub use self::site::serve_visitor;
 
 /// Tells when the node's certificate for clients expires; `None` if the node is not meant to have one.
 pub type CertificateExpiry = Box<dyn Fn() -> Option<WallTime> + Send + Sync>;
@@ -109,8 +108,8 @@ const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 const HINT: &str = "To upload, use PUT /NAME, PUT /BUCKET/KEY or POST /blobs. See /openapi.json for all paths.";
 
 /// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], a
-/// [`gossip_cdn_cache::Worker`], the [`State`] and [`endpoints::Ready`] to its data, and [`problem::not_found`] as its
-/// default service.
+/// [`gossip_cdn_cache::Worker`], [`gossip_cdn_sites::Sites`], the [`State`] and [`endpoints::Ready`] to its data, and
+/// [`problem::not_found`] as its default service.
 pub fn configure(config: &mut ServiceConfig) {
     let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
     mount(&mut routes);
@@ -150,6 +149,12 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(scrub::scrub);
     routes.add(origins::purge);
     routes.add(sites::sites);
+    routes.add(sites::show_site);
+    routes.add(sites::put_site);
+    routes.add(sites::change_site);
+    routes.add(sites::remove_site);
+    routes.add(sites::roll_out);
+    routes.add(sites::explain);
     routes.add(placement::placement);
     routes.add(placement::change_placement);
     routes.add(health::health);

@@ -26,7 +26,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-pub use self::hosts::Site;
+pub use self::hosts::serve_visitor;
 use crate::auth;
 use crate::auth::may::Target as _;
 use crate::blobs::download::{self, DownloadQuery};

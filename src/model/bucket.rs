@@ -14,10 +14,11 @@ pub mod access;
 mod config;
 pub mod cors;
 pub mod lifecycle;
+pub mod site;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::config::{BucketConfig, SiteSettings};
+pub use self::config::BucketConfig;
 use crate::object::{ObjectError, check_place};
 use crate::record::Record;
 use crate::record::json::{self, is_default};

@@ -68,12 +68,12 @@ pub struct Purges {
 impl PurgeTarget {
     /// One URL. `path` includes the query.
     pub fn url(host: &str, path: &str) -> Self {
-        Self::of("url", host, path)
+        Self::of("url", host, &normalized(path))
     }
 
     /// All URLs whose path starts with `prefix`, which ends in a slash.
     pub fn prefix(host: &str, prefix: &str) -> Self {
-        Self::of("prefix", host, prefix)
+        Self::of("prefix", host, &normalized(prefix))
     }
 
     /// All responses that name this group.
@@ -91,6 +91,25 @@ impl PurgeTarget {
     fn of(kind: &str, host: &str, text: &str) -> Self {
         Self(short_hash([kind, host, text].join(" ").as_bytes()))
     }
+}
+
+/// One spelling for equal URLs (RFC 3986 section 6.2.2): unreserved characters as they are, and escapes in uppercase.
+fn normalized(path: &str) -> String {
+    let mut normal = String::with_capacity(path.len());
+    let mut rest = path.as_bytes();
+    while let Some((&first, after)) = rest.split_first() {
+        let digits = after.get(..2).filter(|digits| first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
+        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
+        let byte = escaped.unwrap_or(first);
+        let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+        if is_unreserved || escaped.is_none() && byte.is_ascii() {
+            normal.push(byte.into());
+        } else {
+            normal.push_str(&format!("%{byte:02X}"));
+        }
+        rest = if escaped.is_some() { &after[2..] } else { after };
+    }
+    normal
 }
 
 impl PurgeList {

@@ -9,10 +9,12 @@
 //! | [`tls`] | mutual TLS with the keys of nodes, and the authorities that this machine trusts |
 //! | [`mod@file`] | replacing a file atomically and durably |
 //! | [`admin_key`] | the credential in a node's data folder |
+//! | [`password`] | slow, salted hashes for the passwords of sites |
 
 pub mod address;
 pub mod admin_key;
 pub mod clock;
 pub mod file;
+pub mod password;
 pub mod stream;
 pub mod tls;

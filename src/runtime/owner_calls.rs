@@ -21,6 +21,8 @@ pub enum OwnerCall {
     Purges,
     /// Asks for a certificate and its private key, or passes on a challenge of the authority.
     Certificates,
+    /// Makes a node read the latest state of a site, and asks whether it serves that.
+    Rollout,
 }
 
 /// What the table says about a call.
@@ -36,15 +38,17 @@ pub(crate) struct Row {
 }
 
 impl OwnerCall {
-    const ALL: [Self; 3] = [Self::Cache, Self::Purges, Self::Certificates];
+    const ALL: [Self; 4] = [Self::Cache, Self::Purges, Self::Certificates, Self::Rollout];
 
     pub(crate) fn row(self) -> Row {
         const CACHES: &str = "Only the nodes of one owner share their HTTP caches.";
         const CERTIFICATES: &str = "Only the nodes of one owner in a closed network share certificates.";
+        const SITES: &str = "Only the nodes of one owner serve its sites.";
         match self {
             Self::Cache => Row { path: "/gossip/cache", operation: "cache", is_secret: false, refusal: CACHES },
             Self::Purges => Row { path: "/gossip/purges", operation: "cache", is_secret: false, refusal: CACHES },
             Self::Certificates => Row { path: "/gossip/certificates", operation: "certificates", is_secret: true, refusal: CERTIFICATES },
+            Self::Rollout => Row { path: "/gossip/rollout", operation: "rollout", is_secret: false, refusal: SITES },
         }
     }
 

@@ -12,15 +12,19 @@ pub struct CacheResponse {
     pub bytes: u64,
     /// The number of cached URLs, plus that of the slices of large bodies.
     pub items: usize,
-    /// The counters, by host name.
+    /// The origins of all sites, by `SITE/ORIGIN`.
     pub origins: BTreeMap<String, OriginResponse>,
 }
 
-/// The counters for one host name.
+/// The health and the counters of one origin.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct OriginResponse {
-    /// The base URL of the origin.
-    pub url: String,
+    /// The first domain of its site.
+    pub domain: String,
+    /// Its base URLs, in the order in which they are used.
+    pub urls: Vec<String>,
+    /// Those of them that are down, as seen from this node.
+    pub down: Vec<String>,
     /// The requests of clients, by their result: `hit`, `stale`, `revalidated`, `miss`, `bypass` or `error`.
     pub requests: BTreeMap<String, u64>,
     /// The share of those requests that this node answered from its own cache without asking, from 0 to 1.

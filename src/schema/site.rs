@@ -1,14 +1,17 @@
 //! The format of a site with releases, which `gossip-cdn publish` writes and a node reads (proposal 0050).
 //!
 //! ```text
-//! -/head               a SiteHead: the releases and the previews
+//! -/head               a SiteHead: the releases
 //! -/files/UPLOAD.json  the Index of a release
 //! -/files/UPLOAD/PATH  a file. UPLOAD is a random name of the attempt that has sent it
+//! -/previews/...       the same for the previews, so that a key can be limited to them
 //! ```
 //!
-//! Only the head is ever overwritten, and only by compare-and-swap.
+//! Only a head is ever overwritten, and only by compare-and-swap.
 
+pub mod admin;
 pub mod headers;
+pub mod paths;
 mod pattern;
 pub mod redirects;
 pub mod traffic;
@@ -20,18 +23,16 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use self::headers::HeaderRules;
+use self::paths::{Glob, Spellings, is_static};
+pub use self::pattern::Asked;
 use self::redirects::Redirects;
 
-/// The key of the head.
-pub const HEAD: &str = "-/head";
-/// The prefix of the keys of all indexes and files.
-pub const FILES: &str = "-/files/";
 /// The names of the files with a site's rules.
 pub const RULE_FILES: [&str; 2] = ["_redirects", "_headers"];
 /// The largest head or index, in bytes. About 100,000 files fit.
 pub const MAX_INDEX: u64 = 16 << 20;
 /// The most rules in one file.
-const MAX_RULES: usize = 2000;
+const MAX_RULES: usize = 20_000;
 /// The most previews of a site.
 pub const MAX_PREVIEWS: usize = 200;
 /// How many earlier releases are kept.
@@ -43,6 +44,15 @@ const DAY: u64 = 86_400_000;
 const CARRIED_FOR: u64 = 7 * DAY;
 /// For how many milliseconds a preview is served.
 const PREVIEW_LIFETIME: u64 = 30 * DAY;
+
+/// The releases or the previews of a site. Each series has a head and files of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Series {
+    /// The live release, and the earlier ones.
+    Releases,
+    /// The previews.
+    Previews,
+}
 
 /// What a site shows, and what it can go back to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +80,29 @@ pub struct Release {
     pub bytes: u64,
     /// The release whose files it has, if it is a rollback.
     pub rollback_of: Option<u64>,
+    /// The passwords in its rules. They are in the head, so that they apply before a node has the release.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub passwords: Vec<Password>,
+}
+
+/// Asks for a login under some paths.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Password {
+    /// The text of a [`Glob`].
+    pub path: String,
+    /// The logins of which a visitor needs one, as `USER:HASH`.
+    pub logins: Vec<String>,
+}
+
+/// What a parser has to say about a line of a rule file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remark {
+    /// The number of the line, from 1.
+    pub line: usize,
+    /// What is wrong, and what to do.
+    pub why: String,
+    /// Whether the file must be refused. Otherwise the line can be left out without harm.
+    pub is_error: bool,
 }
 
 /// The files and the rules of a release.
@@ -103,11 +136,54 @@ pub struct Rules {
     pub headers: HeaderRules,
 }
 
+impl Series {
+    /// The series of the live release, or of a preview.
+    pub fn of(preview: Option<&str>) -> Self {
+        if preview.is_some() { Self::Previews } else { Self::Releases }
+    }
+
+    /// The prefix of all its keys.
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::Releases => "-/",
+            Self::Previews => "-/previews/",
+        }
+    }
+
+    /// The key of its head.
+    pub fn head(self) -> String {
+        format!("{}head", self.prefix())
+    }
+
+    /// The prefix of the keys of its indexes and files.
+    pub fn files(self) -> String {
+        format!("{}files/", self.prefix())
+    }
+}
+
+impl Remark {
+    /// A line that must be corrected.
+    pub fn error(line: usize, why: String) -> Self {
+        Self { line, why, is_error: true }
+    }
+
+    /// A line that is left out.
+    pub fn warning(line: usize, why: String) -> Self {
+        Self { line, why, is_error: false }
+    }
+}
+
 impl Rules {
     /// Parses the texts of the [`RULE_FILES`]. The error starts with the file and the line, as in `_headers:3:`.
     pub fn parse([redirects, headers]: &[String; 2]) -> Result<Self, String> {
-        let located = |file: usize| move |(line, why): (usize, String)| format!("{}:{line}: {why}", RULE_FILES[file]);
-        Ok(Self { redirects: Redirects::parse(redirects).map_err(located(0))?, headers: HeaderRules::parse(headers).map_err(located(1))? })
+        let mut remarks = [Vec::new(), Vec::new()];
+        let rules = Self { redirects: Redirects::parse(redirects, &mut remarks[0]), headers: HeaderRules::parse(headers, &mut remarks[1]) };
+        for (file, remarks) in RULE_FILES.iter().zip(remarks) {
+            if let Some(Remark { line, why, .. }) = remarks.iter().find(|remark| remark.is_error) {
+                return Err(format!("{file}:{line}: {why}"));
+            }
+        }
+        Ok(rules)
     }
 }
 
@@ -116,13 +192,23 @@ fn rule_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
     // A lone carriage return ends a line too, or a comment would hide the rules after it.
     lines
-        .flat_map(|(number, line)| line.split('\r').map(move |part| (number, part)))
-        .filter(|(_, line)| !line.trim().is_empty() && !line.trim().starts_with('#'))
+        .flat_map(|(number, line)| line.split('\r').map(move |part| (number, part.trim())))
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Whether a path is that of a page. Pages name other files, so they are sent last and never carried along.
+/// Whether a path is that of a page. Pages name other files, so they are sent last.
 pub fn is_page(path: &str) -> bool {
     path.rsplit_once('.').is_some_and(|(_, extension)| ["html", "htm"].iter().any(|known| extension.eq_ignore_ascii_case(known)))
+}
+
+/// Whether a text can name a preview, which is a label of a host name.
+pub fn is_preview_name(text: &str) -> bool {
+    (1..=63).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+}
+
+/// Whether a page that is already open may still ask for a file. Next.js keeps the data of its pages in text files.
+fn is_needed_by_open_tabs(path: &str) -> bool {
+    is_static(path) || path.ends_with(".json") || path.starts_with("_next/")
 }
 
 impl SiteHead {
@@ -157,8 +243,8 @@ impl SiteHead {
 
 impl Release {
     /// The key of its index.
-    pub fn index_key(&self) -> String {
-        format!("{FILES}{}.json", self.upload)
+    pub fn index_key(&self, series: Series) -> String {
+        format!("{}{}.json", series.files(), self.upload)
     }
 
     /// The number of the release that first had its files.
@@ -172,9 +258,9 @@ impl Release {
 }
 
 impl File {
-    /// The key of its object. Whatever an index says, that is below [`FILES`].
-    pub fn key(&self, path: &str) -> String {
-        format!("{FILES}{}/{path}", self.upload)
+    /// The key of its object. Whatever an index says, that is among the files of its series.
+    pub fn key(&self, series: Series, path: &str) -> String {
+        format!("{}{}/{path}", series.files(), self.upload)
     }
 }
 
@@ -190,16 +276,23 @@ impl Index {
     }
 
     /// The keys of all its files.
-    pub fn keys(&self) -> impl Iterator<Item = String> {
-        self.files.iter().chain(self.carried.iter().map(|(path, (file, _))| (path, file))).map(|(path, file)| file.key(path))
+    pub fn keys(&self, series: Series) -> impl Iterator<Item = String> {
+        self.files.iter().chain(self.carried.iter().map(|(path, (file, _))| (path, file))).map(move |(path, file)| file.key(series, path))
     }
 
-    /// Carries along what the pages of the release before this one, and of its recent predecessors, may ask for.
-    pub fn carry_from(&mut self, before: &Self, now: WallTime) {
-        let ended =
-            before.files.iter().filter(|(path, _)| !is_page(path)).map(|(path, file)| (path, (*file, WallTime(now.0 + CARRIED_FOR))));
+    /// Carries along what the pages of the release before this one, and of its recent predecessors, may ask for. A file
+    /// that one of its `passwords` has protected is left behind.
+    pub fn carry_from(&mut self, before: &Self, passwords: &[Password], now: WallTime) {
+        let globs = Vec::from_iter(passwords.iter().map(|password| Glob::new(&password.path)));
+        let is_protected = |path: &str| Spellings::of_file(path).iter().any(|name| globs.iter().any(|glob| glob.may_match(name)));
+        let ended = before
+            .files
+            .iter()
+            .filter(|(path, _)| is_needed_by_open_tabs(path))
+            .map(|(path, file)| (path, (*file, WallTime(now.0 + CARRIED_FOR))));
         let all = ended.chain(before.carried.iter().map(|(path, carried)| (path, *carried)));
-        let mut carried: Vec<_> = all.filter(|(path, (_, until))| *until > now && !self.files.contains_key(*path)).collect();
+        let mut carried: Vec<_> =
+            all.filter(|(path, (_, until))| *until > now && !self.files.contains_key(*path) && !is_protected(path)).collect();
         carried.sort_by_key(|(_, (_, until))| std::cmp::Reverse(*until));
         self.carried = carried.into_iter().take(MAX_CARRIED).map(|(path, carried)| (path.clone(), carried)).collect();
     }
@@ -216,17 +309,25 @@ mod tests {
 
     fn next(head: &SiteHead, rollback_of: Option<u64>, preview: Option<&str>, day: u64) -> SiteHead {
         head.with(
-            Release { number: head.serial + 1, upload: Uuid::nil(), created: WallTime(day * DAY), files: 0, bytes: 0, rollback_of },
+            Release {
+                number: head.serial + 1,
+                upload: Uuid::nil(),
+                created: WallTime(day * DAY),
+                files: 0,
+                bytes: 0,
+                rollback_of,
+                passwords: Vec::new(),
+            },
             preview,
         )
     }
 
     #[test]
-    fn files_are_carried_along_for_a_week_after_their_release_but_pages_are_not() {
-        let mut live = index(&["a.js", "old.HTML", "kept.css"]);
+    fn files_are_carried_along_for_a_week_after_their_release_but_pages_documents_and_protected_files_are_not() {
+        let mut live = index(&["a.js", "old.HTML", "kept.css", "robots.txt", "prices.pdf", "team/a.js"]);
         for (day, file, carried) in [(100, "b.js", vec!["a.js"]), (106, "c.js", vec!["a.js", "b.js"]), (108, "b.js", vec!["c.js"])] {
             let before = std::mem::replace(&mut live, index(&[file, "kept.css"]));
-            live.carry_from(&before, WallTime(day * DAY));
+            live.carry_from(&before, &[Password { path: "/team/*".into(), logins: Vec::new() }], WallTime(day * DAY));
             assert_eq!(live.carried.keys().collect::<Vec<_>>(), carried);
         }
         assert_eq!([114, 115].map(|day| live.carries("c.js", WallTime(day * DAY))), [true, false]);

@@ -249,9 +249,24 @@ impl Buckets {
         self.changed(name, &settings_record(&self.store, self.owner, name)?, &change).map(drop)
     }
 
+    /// The same, for a bucket that is created first if it is missing.
+    pub async fn check_configure_even_if_new(
+        &self,
+        name: &str,
+        change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.blobs.barriers.pass().await?;
+        let new = || Bucket { name: name.to_owned(), created: self.now(), config: BucketConfig::default(), incarnation: None };
+        self.edit_of(&self.bucket(name)?.unwrap_or_else(new), change).map(drop)
+    }
+
     /// The write that applies `change` to the stored settings.
     fn changed(&self, name: &str, record: &Record, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<Edit, Error> {
-        let bucket = Bucket::with(&self.store, self.owner, name, record)?.ok_or(Error::UnknownBucket)?;
+        self.edit_of(&Bucket::with(&self.store, self.owner, name, record)?.ok_or(Error::UnknownBucket)?, change)
+    }
+
+    fn edit_of(&self, bucket: &Bucket, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<Edit, Error> {
+        let name = &bucket.name;
         let mut config = bucket.config.clone();
         change(&mut config)?;
         check_change(&bucket.config, &config, self.blobs.barriers.orders_buckets())?;
@@ -260,7 +275,7 @@ impl Buckets {
         let settings = BucketSettings { created: Some(bucket.created), ..BucketSettings::new(name, incarnation, config) };
         settings.validate().map_err(|error| {
             let why = if error == ObjectError::SettingsTooLarge {
-                format!("The settings of a bucket, with its rules and its policy, must fit into {MAX_CONFIG} bytes.")
+                format!("The settings of a bucket, with its rules, its policy and its site, must fit into {MAX_CONFIG} bytes.")
             } else {
                 "A public prefix must not contain a control character.".to_owned()
             };

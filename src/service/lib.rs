@@ -12,7 +12,7 @@
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
 //! | [`multipart`], [`jobs`] | multipart uploads; background jobs, and which node runs one |
-//! | [`sites`] | the host names of buckets, and their releases and rules |
+//! | [`sites`] | the records and host names of sites, and their releases |
 //! | [`messages`] | sending, listing and following messages |
 //! | [`pools`] | the limited resources that clients share |
 //! | [`admin`] | what operators see and change: the status, members, invitations |
@@ -68,7 +68,7 @@ use self::pools::Pools;
 use self::readiness::Links;
 pub use self::settings::Settings;
 use self::shutdown::Shutdown;
-use self::sites::Sites;
+use self::sites::SiteRecords;
 
 /// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`.
 pub struct Service {
@@ -87,7 +87,7 @@ pub struct Service {
     /// The buckets of this node's owner.
     pub buckets: Buckets,
     /// The host names of buckets, and what was parsed of their releases.
-    pub sites: Arc<Sites>,
+    pub sites: Arc<SiteRecords>,
     /// The multipart uploads that began at this node.
     pub multipart: MultipartUploads,
     /// Counts the copies of all files.
@@ -128,7 +128,7 @@ impl Service {
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
-        let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(Sites::new(&settings)));
+        let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(SiteRecords::new()));
         let reports = Arc::new(Reports::default());
         let links = Links::default();
         let started = Instant::now();

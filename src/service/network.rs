@@ -71,6 +71,15 @@ impl Service {
         Ok(targets.await?)
     }
 
+    /// The nodes in a zone, including this one. Nodes do not say where they are while all of them keep everything.
+    pub async fn nodes_in_zone(&self, zone: String) -> Result<Vec<NodeId>, Error> {
+        let nodes = self.driver.look(move |node, _| {
+            let candidates = node.placement().candidates;
+            candidates.iter().filter(|candidate| candidate.offer.zone.as_ref() == Some(&zone)).map(|candidate| candidate.id).collect()
+        });
+        Ok(nodes.await?)
+    }
+
     /// The other nodes of this node's owner that are not forgotten, each with its state.
     pub async fn own_members(&self) -> Result<Vec<(NodeId, MemberState, Target)>, Error> {
         let members = self.driver.look(|node, _| {

@@ -1,7 +1,5 @@
 //! The settings that the operator chooses for a node's client APIs.
 
-use std::collections::BTreeMap;
-
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_server::timeout::ClientTimeout;
 
@@ -60,8 +58,6 @@ pub struct Settings {
     pub buckets: Vec<String>,
     /// How long to wait for clients.
     pub client_timeout: ClientTimeout,
-    /// The buckets that have host names of their own, by these names in lowercase.
-    pub sites: BTreeMap<String, String>,
     /// The host names that the configuration gives the node itself, in lowercase.
     pub own_names: Vec<String>,
 }

@@ -100,7 +100,7 @@ use parking_lot::Mutex;
 use payloads::checksums::Checksums;
 pub use payloads::damage::DamageCounts;
 use payloads::damage::{Damages, Evidence, Noted};
-pub use payloads::file_reader::{FileReader, ReadError};
+pub use payloads::file_reader::{FileReader, ReadError, fill_if_cached};
 use payloads::hot::Hot;
 pub use payloads::pins::Pin;
 use payloads::pins::Pins;

@@ -233,9 +233,8 @@ def main():
     origin = http.server.ThreadingHTTPServer(("", 0), Origin)
     threading.Thread(target=origin.serve_forever, daemon=True).start()
     cluster = Cluster(hosts, options.binary)
-    for node in cluster.nodes:
-        node.flags += ["--origin", f"{SITE}=http://10.0.0.1:{origin.server_port}"]
     with cluster:
+        cluster.nodes[0].output("site", "create", "cached", "--domain", SITE, "--origin", f"http://10.0.0.1:{origin.server_port}")
         cluster.stop_self_repair()
         run = Run(cluster)
         for size in SIZES * 2:

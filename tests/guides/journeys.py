@@ -224,6 +224,7 @@ def cdn(guide, internet):
     guide.next()
     start_equal_nodes(guide)
     ready(*nodes)
+    guide.next()
     answers = guide.next().splitlines()
     assert len(answers) == 6 and all("hit" in answer for answer in answers[1::2]), answers
     assert log.read_text().count("style.css") == 1, log.read_text()
@@ -238,7 +239,7 @@ def cdn(guide, internet):
     # The checks of the test come last, so that they do not raise the hit rate.
     guide.next()
     output = guide.next()
-    find(r"www\.example\.org\.hit_rate +0\.[5-9]", output)
+    find(r"www/app\.hit_rate +0\.[5-9]", output)
     each_node_serves("changed")
     eventually(lambda: computer.sh(f"curl -fsS -u {key(output)} https://cdn.example.org/status"))
 

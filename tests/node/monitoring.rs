@@ -31,7 +31,7 @@ pub(crate) fn node_in_use(folder: &std::path::Path) -> Node {
     let [certificate, key] = ["certificate.pem", "key.pem"].map(|name| folder.join(name));
     certify(&certificate, &key);
     let (certificate, key) = (certificate.to_str().unwrap(), key.to_str().unwrap());
-    let node = Node::start(&["--tls-cert", certificate, "--tls-key", key, "--no-bootstrap", "--host", "www.example.org=site"]);
+    let node = Node::start(&["--tls-cert", certificate, "--tls-key", key, "--no-bootstrap"]).serving("www.example.org", "site");
     assert_eq!(node.put("/site/a", &[1; 1000]).status, 201);
     assert_eq!(node.get_with("/a", &[SITE]).status, 200);
     node
@@ -86,7 +86,7 @@ fn an_aborted_download_counts_only_what_was_sent() {
 
 #[test]
 fn strangers_choose_no_label_and_a_key_for_metrics_learns_only_the_names_of_buckets() {
-    let node = Node::locked_with(&["--host", "www.example.org=app"]);
+    let node = Node::locked().serving("www.example.org", "app");
     let (writer, watcher) = (node.issue(&["read,write"]), node.issue(&["metrics"]));
     assert_eq!(node.ask(&writer, "PUT", "/app/marker").status, 201);
     // This names a blob, although it looks like a bucket.

@@ -1,8 +1,11 @@
 //! Tests sites with releases, as publishers and visitors see them.
 
+mod access;
+mod commands;
 mod compression;
 pub(crate) mod folder;
 mod http2;
 mod names;
+mod proxies;
 mod releases;
 mod rules;

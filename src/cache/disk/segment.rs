@@ -1,7 +1,7 @@
 //! The files of a segment, and the format of an item in them.
 //!
 //! ```text
-//! N.data    items, one after the other. An item is a series of blocks: a checksum (16), and up to 256 KiB
+//! N.data    items, one after the other. An item is a series of blocks: a CRC-64 (8), and up to 256 KiB
 //! N.index   a row for each item: half of its id (8), its offset (4), its length (4); a length of 0 means deleted
 //! ```
 //!
@@ -12,14 +12,19 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
+use gossip_cdn_store::fill_if_cached;
 
 use crate::id::Id;
 
 /// The most bytes of an item that are read and verified at once.
 pub(crate) const BLOCK: usize = 256 << 10;
-const CHECKSUM: usize = 16;
+const CHECKSUM: usize = 8;
+/// The most segments whose files stay open for reading.
+const OPEN_FILES: usize = 64;
 const ROW: usize = 16;
 
 /// Where an item is stored.
@@ -44,7 +49,11 @@ pub(super) struct OpenSegment {
 }
 
 /// The folder of the segments.
-pub(super) struct Folder(pub(super) PathBuf);
+pub(super) struct Folder {
+    path: PathBuf,
+    /// The data files that were read lately, by their segments.
+    open: quick_cache::sync::Cache<u32, Arc<File>>,
+}
 
 /// An item as it is stored.
 pub(super) fn encode(id: Id, bytes: &[u8]) -> Vec<u8> {
@@ -58,10 +67,26 @@ pub(super) fn encode(id: Id, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn checksum(id: Id, length: usize, number: usize, block: &[u8]) -> [u8; CHECKSUM] {
-    Id::of([&id.bytes()[..], &(length as u64).to_le_bytes(), &(number as u64).to_le_bytes(), block]).bytes()
+    let mut digest = Digest::new(CrcAlgorithm::Crc64Nvme);
+    for part in [&id.bytes()[..], &(length as u64).to_le_bytes(), &(number as u64).to_le_bytes(), block] {
+        digest.update(part);
+    }
+    digest.finalize().to_le_bytes()
+}
+
+/// The bytes of a block without its checksum, if that matches.
+fn verified(id: Id, location: Location, number: usize, stored: Vec<u8>) -> Option<Bytes> {
+    let (sum, block) = stored.split_first_chunk()?;
+    (*sum == checksum(id, location.length as usize, number, block)).then(|| Bytes::from(stored).slice(CHECKSUM..))
 }
 
 impl Location {
+    /// The offset of a block in the item, and its length, with its checksum.
+    fn block(self, number: usize) -> (usize, usize) {
+        let start = number * (CHECKSUM + BLOCK);
+        (start, (self.length as usize).saturating_sub(start).min(CHECKSUM + BLOCK))
+    }
+
     pub(super) fn blocks(self) -> usize {
         (self.length as usize).div_ceil(CHECKSUM + BLOCK)
     }
@@ -99,10 +124,14 @@ impl OpenSegment {
 }
 
 impl Folder {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self { path, open: quick_cache::sync::Cache::new(OPEN_FILES) }
+    }
+
     /// The numbers of the segments in ascending order, each with the size of its files.
     pub(super) fn segments(&self) -> io::Result<Vec<(u32, u64)>> {
         let mut sizes = std::collections::BTreeMap::new();
-        for file in fs::read_dir(&self.0)? {
+        for file in fs::read_dir(&self.path)? {
             let file = file?;
             if let Some(number) = Path::new(&file.file_name()).file_stem().and_then(|stem| stem.to_str()?.parse::<u32>().ok()) {
                 *sizes.entry(number).or_default() += file.metadata()?.len();
@@ -112,7 +141,7 @@ impl Folder {
     }
 
     pub(super) fn create(&self, number: u32) -> io::Result<OpenSegment> {
-        fs::create_dir_all(&self.0)?;
+        fs::create_dir_all(&self.path)?;
         Ok(OpenSegment { number, data: File::create(self.data(number))?, index: File::create(self.index(number))?, length: 0, rows: 0 })
     }
 
@@ -122,6 +151,7 @@ impl Folder {
                 tracing::warn!(file = %file.display(), "cannot delete a file of the HTTP cache: {error}");
             }
         }
+        self.open.remove(&number);
     }
 
     /// The items of a segment that are not deleted, with their keys. An unreadable index has none.
@@ -150,25 +180,30 @@ impl Folder {
 
     /// One block of an item, verified.
     pub(super) fn block(&self, id: Id, location: Location, number: usize) -> io::Result<Bytes> {
-        let (start, length) = (number * (CHECKSUM + BLOCK), location.length as usize);
-        let stored = Bytes::from(self.read(location, start, length.saturating_sub(start).min(CHECKSUM + BLOCK))?);
-        match stored.split_first_chunk() {
-            Some((sum, block)) if *sum == checksum(id, length, number, block) => Ok(stored.slice(CHECKSUM..)),
-            _ => Err(io::ErrorKind::InvalidData.into()),
-        }
+        let (start, length) = location.block(number);
+        verified(id, location, number, self.read(location, start, length)?).ok_or(io::ErrorKind::InvalidData.into())
+    }
+
+    /// The same without blocking; `None` unless its file is open, and the system has the block in memory.
+    pub(super) fn block_if_cached(&self, id: Id, location: Location, number: usize) -> Option<Bytes> {
+        let file = self.open.get(&location.segment)?;
+        let (start, length) = location.block(number);
+        let mut stored = vec![0; length];
+        fill_if_cached(&file, u64::from(location.offset) + start as u64, &mut stored).then(|| verified(id, location, number, stored))?
     }
 
     fn read(&self, location: Location, start: usize, length: usize) -> io::Result<Vec<u8>> {
+        let file = self.open.get_or_insert_with(&location.segment, || File::open(self.data(location.segment)).map(Arc::new))?;
         let mut bytes = vec![0; length];
-        File::open(self.data(location.segment))?.read_exact_at(&mut bytes, u64::from(location.offset) + start as u64)?;
+        file.read_exact_at(&mut bytes, u64::from(location.offset) + start as u64)?;
         Ok(bytes)
     }
 
     fn data(&self, number: u32) -> PathBuf {
-        self.0.join(format!("{number}.data"))
+        self.path.join(format!("{number}.data"))
     }
 
     fn index(&self, number: u32) -> PathBuf {
-        self.0.join(format!("{number}.index"))
+        self.path.join(format!("{number}.index"))
     }
 }

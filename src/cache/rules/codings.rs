@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use actix_web::http::header::{self, HeaderMap};
+use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::preconditions::preconditions_of;
 
@@ -22,6 +22,8 @@ const TYPES: [&str; 9] = [
     "image/vnd.microsoft.icon",
     "image/x-icon",
 ];
+/// Marks the entity tag of a compressed response if that of the plain one was weak.
+const WEAK: &str = "-weak";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coding {
@@ -51,12 +53,30 @@ impl Coding {
 
     /// The entity tag of a response in this coding. It is weak, because another release may compress differently.
     pub(crate) fn tag(self, response: &HeaderMap) -> Option<String> {
-        Some(format!("W/\"{}-{}\"", response.get(header::ETAG)?.to_str().ok()?.trim_start_matches("W/").trim_matches('"'), self.name()))
+        let tag = response.get(header::ETAG)?.to_str().ok()?;
+        let weakness = if tag.starts_with("W/") { WEAK } else { "" };
+        Some(format!("W/\"{}{weakness}-{}\"", tag.trim_start_matches("W/").trim_matches('"'), self.name()))
+    }
+
+    /// The tag from which [`Self::tag`] has made this one.
+    fn original_tag(self, tag: &str) -> Option<String> {
+        let text = tag.strip_prefix("W/\"")?.strip_suffix('"')?.strip_suffix(self.name())?.strip_suffix('-')?;
+        Some(text.strip_suffix(WEAK).map_or_else(|| format!("\"{text}\""), |text| format!("W/\"{text}\"")))
     }
 
     /// Whether the client has a response in this coding already.
     pub(crate) fn is_held(self, response: &HeaderMap, request: &HeaderMap) -> bool {
         self.tag(response).is_some_and(|own| preconditions_of(request).lists_copy(&own))
+    }
+}
+
+/// Turns the tags of compressed responses in `If-Match` back into those that the origin knows.
+pub(crate) fn restore_tags(request: &mut HeaderMap) {
+    let Some(list) = joined(request, header::IF_MATCH) else { return };
+    let restore = |tag: &str| Coding::ALL.iter().find_map(|coding| coding.original_tag(tag));
+    if items(&list).any(|tag| restore(tag).is_some()) {
+        let tags = Vec::from_iter(items(&list).map(|tag| restore(tag).unwrap_or_else(|| tag.to_owned())));
+        HeaderValue::try_from(tags.join(", ")).map(|value| request.insert(header::IF_MATCH, value)).ok();
     }
 }
 

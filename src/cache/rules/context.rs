@@ -4,6 +4,7 @@
 //! headers are on a list, and only then does the cache go beyond what the origin has explicitly allowed.
 
 use actix_web::http::header::{self, HeaderMap, HeaderName};
+use gossip_cdn_schema::site::paths::is_static;
 use serde::{Deserialize, Serialize};
 
 /// The headers that browsers, proxies and package managers send by themselves, in alphabetical order.
@@ -66,12 +67,6 @@ const ANONYMOUS: &[&str] = &[
     "x-varnish",
 ];
 
-/// The extensions of scripts, styles, fonts, pictures, audio and video. Documents and archives count as pages.
-const STATIC: &[&str] = &[
-    "aac", "apng", "avif", "bmp", "css", "eot", "flac", "gif", "ico", "jpeg", "jpg", "js", "jxl", "m4a", "m4s", "m4v", "mjs", "mkv", "mov",
-    "mp3", "mp4", "oga", "ogg", "ogv", "opus", "otf", "png", "svg", "ttf", "wasm", "wav", "webm", "webp", "woff", "woff2",
-];
-
 /// The strongest sign in a request by which the origin could recognize its client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Identity {
@@ -86,38 +81,61 @@ pub(crate) enum Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Context {
     pub(crate) identity: Identity,
-    has_static_path: bool,
+    pub(crate) has_static_path: bool,
     /// Whether the operator has declared the origin a mirror.
     pub(super) is_mirror: bool,
+    /// See [`SiteTerms::lifetime`].
+    pub(super) lifetime: Option<u64>,
+    /// See [`SiteTerms::stale`].
+    pub(super) stale: Option<u64>,
+}
+
+/// What the operator has said about the responses to a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SiteTerms<'a> {
+    pub(crate) is_mirror: bool,
+    /// The headers that an anonymous request may have besides the usual ones, in lowercase.
+    pub(crate) anonymous_headers: &'a [String],
+    /// The lifetime of a response that says nothing about caching, in seconds.
+    pub(crate) lifetime: Option<u64>,
+    /// The default of `stale-if-error`, in seconds.
+    pub(crate) stale: Option<u64>,
+}
+
+impl SiteTerms<'_> {
+    /// Whether an anonymous request may have this header.
+    pub(super) fn is_anonymous_header(&self, name: &HeaderName) -> bool {
+        ANONYMOUS.binary_search(&name.as_str()).is_ok() || self.anonymous_headers.iter().any(|listed| listed == name.as_str())
+    }
 }
 
 impl Context {
     /// The context of a request for `path`, which includes the query, with its headers as they go to the origin.
-    pub(crate) fn new(path: &str, headers: &HeaderMap, is_mirror: bool) -> Self {
+    pub(crate) fn new(path: &str, headers: &HeaderMap, terms: SiteTerms<'_>) -> Self {
+        let SiteTerms { is_mirror, lifetime, stale, .. } = terms;
         let identity = if headers.contains_key(header::AUTHORIZATION) {
             Identity::Authorization
         } else if headers.contains_key(header::COOKIE) && !is_mirror {
             Identity::Cookie
-        } else if headers.keys().all(is_anonymous_header) {
+        } else if headers.keys().all(|name| terms.is_anonymous_header(name)) {
             Identity::Anonymous
         } else {
             Identity::OtherHeader
         };
-        Self { identity, has_static_path: is_static_path(path), is_mirror }
+        Self { identity, has_static_path: is_static(path), is_mirror, lifetime, stale }
     }
 
     pub(super) fn is_anonymous(self) -> bool {
         self.identity == Identity::Anonymous
     }
 
-    pub(super) fn has_credentials(self) -> bool {
+    pub(crate) fn has_credentials(self) -> bool {
         matches!(self.identity, Identity::Cookie | Identity::Authorization)
     }
 
     /// Whether a response with those headers is a static file. Many applications send a page for any path.
     pub(super) fn is_static_file(self, response: &HeaderMap) -> bool {
-        let is_html = |kind: &[u8]| kind.windows(4).any(|word| word.eq_ignore_ascii_case(b"html"));
-        self.has_static_path && !response.get_all(header::CONTENT_TYPE).any(|kind| is_html(kind.as_bytes()))
+        self.has_static_path && !is_html(response)
     }
 
     /// Whether a response with those headers may get a heuristic lifetime from `Last-Modified`.
@@ -126,14 +144,8 @@ impl Context {
     }
 }
 
-/// Whether an anonymous request may have this header.
-pub(super) fn is_anonymous_header(name: &HeaderName) -> bool {
-    ANONYMOUS.binary_search(&name.as_str()).is_ok()
-}
-
-fn is_static_path(path: &str) -> bool {
-    let path = path.split_once('?').map_or(path, |(path, _)| path);
-    path.rsplit_once('.').is_some_and(|(_, extension)| STATIC.iter().any(|known| known.eq_ignore_ascii_case(extension)))
+pub(super) fn is_html(response: &HeaderMap) -> bool {
+    response.get_all(header::CONTENT_TYPE).any(|kind| kind.as_bytes().windows(4).any(|word| word.eq_ignore_ascii_case(b"html")))
 }
 
 #[cfg(test)]
@@ -151,9 +163,12 @@ mod tests {
             ("x-api-key: 1|cookie: a=b", Identity::Cookie),
             ("cookie: a=b|authorization: x", Identity::Authorization),
         ] {
-            assert_eq!(Context::new("/", &headers(lines), false).identity, identity, "{lines}");
+            assert_eq!(Context::new("/", &headers(lines), SiteTerms::default()).identity, identity, "{lines}");
         }
-        assert_eq!(Context::new("/", &headers("cookie: a=b"), true).identity, Identity::OtherHeader);
+        assert_eq!(
+            Context::new("/", &headers("cookie: a=b"), SiteTerms { is_mirror: true, ..SiteTerms::default() }).identity,
+            Identity::OtherHeader
+        );
     }
 
     #[test]
@@ -166,7 +181,7 @@ mod tests {
             ("/b.css/account", "", false),
             ("/invoice.pdf", "", false),
         ] {
-            assert_eq!(Context::new(path, &headers(""), false).is_static_file(&headers(response)), is_static, "{path}");
+            assert_eq!(Context::new(path, &headers(""), SiteTerms::default()).is_static_file(&headers(response)), is_static, "{path}");
         }
     }
 }

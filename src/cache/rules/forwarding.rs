@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::percent_decode_str;
 
 use super::fields::{items, joined};
 
@@ -71,9 +70,9 @@ const STATELESS_SCHEMES: &[&str] = &["aws4-hmac-sha256", "basic", "bearer", "dig
 /// What the cache tells an origin about a client's request.
 pub(crate) struct Forwarded<'a> {
     /// The public host name.
-    pub(crate) name: &'a HeaderValue,
+    pub(crate) name: &'a str,
     /// That name, with the port if the client has given one.
-    pub(crate) host: HeaderValue,
+    pub(crate) host: &'a str,
     pub(crate) client: IpAddr,
     pub(crate) is_https: bool,
 }
@@ -95,10 +94,12 @@ pub(crate) fn stated_length(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// The headers of a client's request as they go to the origin, without `Host`.
-pub(crate) fn for_origin(request: &HeaderMap, Forwarded { name, host, client, is_https }: Forwarded<'_>) -> HeaderMap {
+pub(crate) fn for_origin(request: &HeaderMap, &Forwarded { name, host, client, is_https }: &Forwarded<'_>) -> HeaderMap {
     let mut headers = end_to_end(request);
     headers.retain(|name, _| !is_from_proxy(&as_gateways_read(name)));
-    headers.insert(header::X_FORWARDED_HOST, host);
+    if let Ok(host) = HeaderValue::try_from(host) {
+        headers.insert(header::X_FORWARDED_HOST, host);
+    }
     headers.insert(header::X_FORWARDED_PROTO, HeaderValue::from_static(if is_https { "https" } else { "http" }));
     if let Ok(client) = HeaderValue::try_from(client.to_canonical().to_string()) {
         headers.insert(header::X_FORWARDED_FOR, client);
@@ -110,7 +111,7 @@ pub(crate) fn for_origin(request: &HeaderMap, Forwarded { name, host, client, is
     }
     // These are copied from the original, so that `Connection` cannot remove them.
     headers.remove(CDN_LOOP);
-    for value in request.get_all(CDN_LOOP).chain([name]) {
+    for value in request.get_all(CDN_LOOP).chain(&HeaderValue::try_from(name)) {
         headers.append(CDN_LOOP, value.clone());
     }
     headers
@@ -151,12 +152,6 @@ pub(crate) fn is_websocket(request: &HeaderMap) -> bool {
     request.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Whether a path is absolute, and has no segment that some server would read as `..`.
-pub(crate) fn is_plain_path(path: &str) -> bool {
-    let decoded = percent_decode_str(path).decode_utf8_lossy();
-    path.starts_with('/') && !decoded.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
-}
-
 /// Makes a redirect to the origin's own address relative, so that the client stays with the cache.
 pub(crate) fn hide_origin(response: &mut HeaderMap, origin: &str) {
     let path = response.get(header::LOCATION).and_then(|location| location.to_str().ok()?.strip_prefix(origin));
@@ -173,9 +168,8 @@ mod tests {
     use crate::rules::examples::headers;
 
     fn forwarded(lines: &str) -> Vec<String> {
-        let name = HeaderValue::from_static("a.test");
-        let host = HeaderValue::from_static("a.test:81");
-        let all = for_origin(&headers(lines), Forwarded { name: &name, host, client: [192, 0, 2, 1].into(), is_https: false });
+        let all =
+            for_origin(&headers(lines), &Forwarded { name: "a.test", host: "a.test:81", client: [192, 0, 2, 1].into(), is_https: false });
         let mut lines: Vec<_> = all.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
         lines.sort();
         lines
@@ -213,12 +207,6 @@ mod tests {
         for value in ["NTLM a", "negotiate a", "Unheard-Of a", "a", "Basic YQ==|authorization: NTLM a"] {
             assert!(may_bind_connection(&headers(&format!("authorization: {value}"))), "{value}");
         }
-    }
-
-    #[test]
-    fn a_path_cannot_climb() {
-        assert!(["/", "/a..b/.../.", "/@scope%2fname"].into_iter().all(is_plain_path));
-        assert!(!["*", "/a/../b", "/a/%2E%2e", "/a%2f..", "/a%5c..", "/..;/"].into_iter().any(is_plain_path));
     }
 
     #[test]

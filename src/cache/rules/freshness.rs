@@ -15,6 +15,8 @@ const DAY: u64 = 86_400_000;
 const FORCED_INTERVAL: u64 = 1000;
 /// The statuses that may get a heuristic lifetime: those of RFC 9110 section 15.1, without 206 and 501.
 const HEURISTIC: [u16; 10] = [200, 203, 204, 300, 301, 308, 404, 405, 410, 414];
+/// The statuses that may get the lifetime in a rule.
+const RULED: [u16; 3] = [200, 301, 404];
 
 /// The status and the headers of a response, and what follows from them. Durations are in milliseconds.
 #[derive(Debug, Clone)]
@@ -92,6 +94,10 @@ impl Head {
         self.lifetime > Some(0)
     }
 
+    pub(crate) fn lifetime_in_seconds(&self) -> u64 {
+        self.lifetime.unwrap_or(0) / 1000
+    }
+
     /// What a cache may do with it, for a request with those headers.
     pub(crate) fn reuse(&self, request: &HeaderMap, now: WallTime) -> Reuse {
         let requested = Directives::of(request);
@@ -131,7 +137,7 @@ impl Head {
         let was_fresh = self.lifetime > Some(self.initial_age);
         // A copy from the home of its URL may have become stale there.
         let is_for_all = self.context.is_anonymous() && (self.has_lifetime() || self.context.is_mirror);
-        (was_fresh || is_for_all).then_some(DAY)
+        (was_fresh || is_for_all).then_some(self.context.stale.map_or(DAY, |seconds| seconds * 1000))
     }
 
     fn may_be_stale(&self, allowed: u64, now: WallTime) -> bool {
@@ -146,6 +152,10 @@ fn lifetime(status: StatusCode, headers: &HeaderMap, directives: &Directives, co
     if headers.contains_key(header::EXPIRES) && !directives.is_targeted {
         return Some(date(headers, header::EXPIRES).map_or(0, |expiry| expiry.0.saturating_sub(made.0)));
     }
+    let is_silent = !directives.is_targeted && ![header::CACHE_CONTROL, header::SET_COOKIE].iter().any(|name| headers.contains_key(name));
+    if let Some(seconds) = context.lifetime.filter(|_| is_silent && context.is_anonymous() && RULED.contains(&status.as_u16())) {
+        return Some(seconds * 1000);
+    }
     // A client can provoke these errors with a header that is not in the key, so they need an explicit lifetime.
     let can_be_provoked = matches!(status.as_u16(), 400 | 403 | 500..);
     let modified = date(headers, header::LAST_MODIFIED).filter(|_| context.allows_heuristic(headers));
@@ -156,6 +166,7 @@ fn lifetime(status: StatusCode, headers: &HeaderMap, directives: &Directives, co
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rules::SiteTerms;
     use crate::rules::examples::{NOW, head, head_in, headers};
 
     fn after(seconds: u64) -> WallTime {
@@ -215,7 +226,7 @@ mod tests {
     #[test]
     fn a_response_that_arrives_stale_replaces_an_error_only_if_its_request_was_anonymous() {
         for (request, replaces_error) in [("", true), ("x-api-key: 1", false)] {
-            let head = head_in(Context::new("/a", &headers(request), false), 200, "cache-control: max-age=60|age: 100");
+            let head = head_in(Context::new("/a", &headers(request), SiteTerms::default()), 200, "cache-control: max-age=60|age: 100");
             assert_eq!(head.may_replace_error(NOW), replaces_error, "{request}");
         }
     }
@@ -229,7 +240,7 @@ mod tests {
             ("/a", "", false, false),
             ("/a", "cookie: a=b", true, true),
         ] {
-            let context = Context::new(path, &headers(request), is_mirror);
+            let context = Context::new(path, &headers(request), SiteTerms { is_mirror, ..SiteTerms::default() });
             let head = head_in(context, 200, "cache-control: public|last-modified: Sun, 09 Sep 2001 01:36:40 GMT");
             assert_eq!(head.is_fresh(NOW), is_fresh, "{path} {request}");
             assert_eq!(head.may_replace_error(after(100)), is_fresh, "{path} {request}");
@@ -240,7 +251,7 @@ mod tests {
     fn a_response_that_was_never_fresh_replaces_an_error_only_at_a_mirror_and_if_its_request_was_anonymous() {
         for response in ["", "etag: \"1\"", "cache-control: max-age=0", "expires: 0", "expires: Sat, 08 Sep 2001 01:36:40 GMT"] {
             for (request, is_mirror, replaces_error) in [("", false, false), ("", true, true), ("x-api-key: 1", true, false)] {
-                let head = head_in(Context::new("/a", &headers(request), is_mirror), 200, response);
+                let head = head_in(Context::new("/a", &headers(request), SiteTerms { is_mirror, ..SiteTerms::default() }), 200, response);
                 assert_eq!(head.may_replace_error(NOW), replaces_error, "{response} for {request}");
                 assert_eq!(head.reuse(&headers("cache-control: max-stale, only-if-cached"), NOW), Reuse::Never);
             }
@@ -262,5 +273,24 @@ mod tests {
         let new = stored.refreshed_by(&head(304, "etag: \"2\"|a: new"));
         assert_eq!(["etag", "a", "b"].map(|name| joined(&new.headers, name).unwrap().into_owned()), ["\"1\"", "new", "kept"]);
         assert!(new.is_fresh(NOW) && !stored.is_fresh(NOW) && new.status == 200);
+    }
+
+    #[test]
+    fn the_lifetime_of_a_rule_applies_only_where_the_origin_is_silent_and_the_request_anonymous() {
+        let terms = SiteTerms { lifetime: Some(600), anonymous_headers: &["x-theme".to_owned()], ..SiteTerms::default() };
+        for (request, status, response, seconds) in [
+            ("", 200, "", 600),
+            ("x-theme: dark", 404, "", 600),
+            ("", 302, "", 0),
+            ("x-api-key: 1", 200, "", 0),
+            ("cookie: a=1", 200, "", 0),
+            ("", 200, "set-cookie: a=1", 0),
+            ("", 200, "cache-control: public", 0),
+            ("", 200, "expires: 0", 0),
+            ("", 200, "cache-control: max-age=5", 5),
+        ] {
+            let head = head_in(Context::new("/", &headers(request), terms), status, response);
+            assert_eq!(head.lifetime_in_seconds(), seconds, "{request} {status} {response}");
+        }
     }
 }

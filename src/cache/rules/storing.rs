@@ -3,10 +3,10 @@
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
 
-use super::context::{Identity, is_anonymous_header};
+use super::context::Identity;
 use super::fields::{Directives, items, joined};
 use super::forwarding::as_gateways_read;
-use super::{Context, Head};
+use super::{Context, Head, SiteTerms};
 use crate::id::Id;
 
 /// The most groups of a response. One with more is not stored, because a purge of a dropped group would miss it.
@@ -19,20 +19,37 @@ pub(crate) fn forbids_storing(request: &HeaderMap) -> bool {
 
 /// Whether a complete response to a `GET` with those headers may be stored, and can be of use later.
 pub(crate) fn may_store(head: &Head, request: &HeaderMap) -> bool {
+    obstacle(head, request).is_none()
+}
+
+/// Why it may not.
+pub(crate) fn obstacle(head: &Head, request: &HeaderMap) -> Option<&'static str> {
     let Head { status, headers, directives, context, .. } = head;
-    // These statuses answer the request's conditions or range, and say nothing about the URL.
-    let is_understood = !matches!(status.as_u16(), ..200 | 206 | 304 | 412 | 416);
     let is_allowed = if directives.must_understand { status.canonical_reason().is_some() } else { !directives.no_store };
-    is_understood
-        && is_allowed
-        && !directives.private
-        && !headers.contains_key(header::SET_COOKIE)
-        && !forbids_storing(request)
-        && !has_misspelt_variant(headers, request)
-        && (!context.has_credentials() || may_store_despite_credentials(head))
-        && (head.has_lifetime() || may_store_without_lifetime(head))
-        && varying(headers).iter().all(|name| name != "*" && name.parse::<header::HeaderName>().is_ok())
-        && groups(headers).is_some_and(|groups| groups.len() <= MAX_GROUPS)
+    Some(if matches!(status.as_u16(), ..200 | 206 | 304 | 412 | 416) {
+        "its status answers the request's conditions or range, and says nothing about the URL"
+    } else if !is_allowed || directives.private {
+        "it has Cache-Control: private or no-store"
+    } else if headers.contains_key(header::SET_COOKIE) {
+        "it has Set-Cookie"
+    } else if forbids_storing(request) {
+        "the request has Cache-Control: no-store"
+    } else if has_misspelt_variant(headers, request) {
+        "the request spells a header in Vary differently"
+    } else if context.has_credentials() && !may_store_despite_credentials(head) {
+        "the request has Cookie or Authorization; a rule with private_cookies can say which cookies matter"
+    } else if !head.has_lifetime() && !may_store_without_lifetime(head) {
+        match context.is_anonymous() {
+            true => "it has no lifetime; a rule can give one to a 200, 301 or 404 without Cache-Control and Expires",
+            false => "it has no lifetime, and the request has a header that may identify the visitor; see anonymous_headers",
+        }
+    } else if varying(headers).iter().any(|name| name == "*" || name.parse::<header::HeaderName>().is_err()) {
+        "its Vary header has a * or is malformed"
+    } else if groups(headers).is_none_or(|groups| groups.len() > MAX_GROUPS) {
+        "its groups are malformed, or too many"
+    } else {
+        return None;
+    })
 }
 
 /// Whether the headers of a 304 may become those of the stored response. If the origin may have recognized the client,
@@ -63,11 +80,13 @@ fn may_store_despite_credentials(head: &Head) -> bool {
 }
 
 /// The request must have been anonymous. A 304 would not make sharing safe otherwise: two users' pages may have the
-/// same entity tag, and the same page may come with a header for one user.
+/// same entity tag, and the same page may come with a header for one user. A mirror has no such pages.
 fn may_store_without_lifetime(head: &Head) -> bool {
     let has_validator =
         head.headers.contains_key(header::ETAG) || head.context.is_mirror && head.headers.contains_key(header::LAST_MODIFIED);
-    head.lifetime.is_some() && head.context.is_anonymous() && (has_validator || head.has_stale_window())
+    let is_of_use =
+        if head.context.is_anonymous() { has_validator || head.has_stale_window() } else { has_validator && head.context.is_mirror };
+    head.lifetime.is_some() && is_of_use
 }
 
 fn has_cdn_lifetime(head: &Head) -> bool {
@@ -100,11 +119,11 @@ pub(crate) fn supersedes(response: &Head) -> bool {
 
 /// The headers with which the cache renews or completes a stored response on the occasion of a client's request. They
 /// identify the client only as far as the request for the stored response did.
-pub(crate) fn on_behalf_of_all(stored: &Head, request: &HeaderMap) -> HeaderMap {
+pub(crate) fn on_behalf_of_all(stored: &Head, request: &HeaderMap, terms: SiteTerms<'_>) -> HeaderMap {
     let mut headers = request.clone();
     headers.remove(header::CACHE_CONTROL);
     if stored.context.is_anonymous() {
-        headers.retain(|name, _| is_anonymous_header(name));
+        headers.retain(|name, _| terms.is_anonymous_header(name));
     } else if !stored.context.has_credentials() {
         headers.remove(header::AUTHORIZATION);
         headers.remove(header::COOKIE);
@@ -132,6 +151,10 @@ pub(crate) fn variant(response: &HeaderMap, request: &HeaderMap) -> Id {
 fn normalized(name: &str, list: &str) -> String {
     let list = items(list).collect::<Vec<_>>().join(",");
     if name == header::ACCEPT_LANGUAGE { list.to_ascii_lowercase() } else { list }
+}
+
+pub(super) fn varies_by_cookie(response: &HeaderMap) -> bool {
+    varying(response).iter().any(|name| name == header::COOKIE.as_str())
 }
 
 /// The names in `Vary`, in lowercase. Many servers compress without saying so there, nginx by default.
@@ -210,7 +233,7 @@ mod tests {
             (200, "cache-control: max-age=9|cache-groups: \"unfinished", "", false),
             (200, &many_groups, "", false),
         ] {
-            let head = head_in(Context::new("/a", &headers(request), false), status, response);
+            let head = head_in(Context::new("/a", &headers(request), SiteTerms::default()), status, response);
             assert_eq!(may_store(&head, &headers(request)), is_stored, "{status} {response} for {request}");
         }
     }
@@ -221,11 +244,13 @@ mod tests {
             ("", "", true),
             ("", "cookie: a=b", false),
             ("cache-control: no-cache", "", false),
+            ("cache-control: no-cache|etag: \"1\"", "x-client: 1", true),
+            ("cache-control: no-cache|etag: \"1\"", "authorization: x", false),
             ("cache-control: max-age=9", "cookie: a=b", true),
             ("cache-control: max-age=9", "authorization: x", false),
             ("cache-control: max-age=9, public", "authorization: x", true),
         ] {
-            let head = head_in(Context::new("/a", &headers(request), true), 200, response);
+            let head = head_in(Context::new("/a", &headers(request), SiteTerms { is_mirror: true, ..SiteTerms::default() }), 200, response);
             assert_eq!(may_store(&head, &headers(request)), is_stored, "{response} for {request}");
         }
     }
@@ -244,7 +269,7 @@ mod tests {
             ("/a.css", 200, "cache-control: max-age=9|content-type: text/html", "cookie: a=b", false),
             ("/a.css", 302, "cache-control: max-age=9", "cookie: a=b", false),
         ] {
-            let context = Context::new(path, &headers(request), false);
+            let context = Context::new(path, &headers(request), SiteTerms::default());
             assert_eq!(may_answer(&head(status, stored), context), is_answered, "{path} {status} {stored} for {request}");
         }
     }
@@ -259,7 +284,7 @@ mod tests {
             (304, "", "cookie: a=b", false),
             (500, "", "", false),
         ] {
-            let head = head_in(Context::new("/a", &headers(request), false), status, response);
+            let head = head_in(Context::new("/a", &headers(request), SiteTerms::default()), status, response);
             assert_eq!(supersedes(&head), is_superseded, "{status} {response} for {request}");
         }
     }

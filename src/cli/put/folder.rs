@@ -9,11 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_client::publish::is_hidden_name;
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::is_page;
 use tokio::task::spawn_blocking;
 
-use super::{AT_ONCE, UploadOrder, UploadSource, is_hidden_name, upload_one};
+use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
 use crate::Outcome;
 use crate::bucket::{self, KeyRef};
 use crate::client::Client;
@@ -133,7 +134,7 @@ impl FolderUpload<'_> {
         let (mut keys, prefix) = (self.to.keys(client).await?, self.to.prefix());
         let is_other = |path: &str| !paths.contains(path) && (self.has_hidden || !path.split('/').any(is_hidden_name));
         keys.retain(|key| key.strip_prefix(&prefix).is_some_and(is_other));
-        bucket::delete_keys(client, &self.to.bucket, keys.iter()).await.map(|()| keys.len())
+        client.delete_objects(&self.to.bucket, keys.iter()).await.map(|()| keys.len())
     }
 }
 

@@ -4,11 +4,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
-use gossip_cdn_cache::OriginConfig;
+use gossip_cdn_protocol::model::bucket::site::{Preset, SiteSettings};
 use gossip_cdn_server::logging::LogFormat;
 
 use super::root_key::KeyVariables;
-use super::{ConfigError, NodeConfig, origins};
+use super::{ConfigError, NodeConfig};
 
 /// The configuration of a demo: the flags of `gossip-cdn demo`. The environment variables are for a node and do not
 /// apply.
@@ -24,10 +24,10 @@ pub struct DemoConfig {
     #[arg(long, value_name = "DIR", default_value = "gossip-cdn-data")]
     pub data: PathBuf,
     /// Also be a cache in front of the web server at this base URL, under the host name cache.localhost
-    #[arg(long, value_name = "URL", value_parser = origins::base_url)]
+    #[arg(long, value_name = "URL")]
     pub origin: Option<String>,
     /// Like --origin, for a server that must get its own host name, such as a package mirror
-    #[arg(long, value_name = "URL", value_parser = origins::base_url, conflicts_with = "origin")]
+    #[arg(long, value_name = "URL", conflicts_with = "origin")]
     pub mirror: Option<String>,
     /// Format of the log on standard error
     #[arg(long, value_name = "FORMAT", default_value = "pretty")]
@@ -43,6 +43,9 @@ impl DemoConfig {
 
     /// Checks what a range alone cannot express.
     pub fn check(&self) -> Result<(), ConfigError> {
+        if let Some(Err(error)) = self.site().as_ref().map(gossip_cdn_sites::check) {
+            return Err(ConfigError(format!("--origin, --mirror: {error}")));
+        }
         let Self { nodes, base_port, .. } = self;
         match base_port.checked_add(*nodes) {
             Some(_) => Ok(()),
@@ -50,10 +53,15 @@ impl DemoConfig {
         }
     }
 
-    /// The web server under [`Self::CACHED_NAME`], if there is one.
-    pub fn cached(&self) -> Option<OriginConfig> {
-        let url = self.origin.as_ref().or(self.mirror.as_ref())?;
-        Some(OriginConfig { url: url.clone(), is_mirror: self.mirror.is_some() })
+    /// The base URL of the web server under [`Self::CACHED_NAME`], if there is one.
+    pub fn cached(&self) -> Option<&String> {
+        self.origin.as_ref().or(self.mirror.as_ref())
+    }
+
+    /// The site in front of that server.
+    pub(crate) fn site(&self) -> Option<SiteSettings> {
+        let site = SiteSettings::in_front_of(vec![self.cached()?.clone()]);
+        Some(SiteSettings { domains: vec![Self::CACHED_NAME.to_owned()], preset: self.mirror.as_ref().map(|_| Preset::Mirror), ..site })
     }
 
     /// The bootstrap node.
@@ -72,7 +80,6 @@ impl DemoConfig {
             bootstrap_unsaid: false,
             // One node founds the message history. After a restart the nodes continue it.
             found: number == 1,
-            origins: self.cached().map(|config| (Self::CACHED_NAME.to_owned(), config)).into_iter().collect(),
             buckets: vec!["demo".into()],
             warnings: ignored.iter().filter(|_| number == 1).map(|names| format!("the demo is always open, and ignores {names}")).collect(),
             // All of them share one machine.

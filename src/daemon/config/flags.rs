@@ -112,17 +112,14 @@ pub struct NodeArgs {
     #[arg(long, env = "GOSSIP_CDN_NO_VOTE", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) no_vote: bool,
     /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a locked node without
-    /// sites and origins accepts any name. With =BUCKET, the name serves only that bucket, as a website; *.NAME=BUCKET
-    /// serves its previews. May be given several times
-    #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',', help_heading = "Sites and origins")]
+    /// sites accepts any name. May be given several times. For the names of sites, see `gossip-cdn site`
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_HOST", value_delimiter = ',', help_heading = "Sites and origins")]
     pub(super) host: Vec<String>,
-    /// Serve this host name as a cache in front of another web server, such as www.example.org=http://10.0.0.5:8080.
-    /// Use the same on all nodes; may be given several times. In the configuration file, changes need no restart
-    #[arg(long, value_name = "NAME=URL", env = "GOSSIP_CDN_ORIGIN", value_delimiter = ',', help_heading = "Sites and origins")]
+    /// No longer a setting. It is read only so that a node can say what has replaced it
+    #[arg(long, env = "GOSSIP_CDN_ORIGIN", hide = true)]
     pub(super) origin: Vec<String>,
-    /// Like --origin, for a package mirror or another server with public files: it gets its own host name instead of
-    /// the public one, cookies do not prevent caching, and pages without a lifetime are served during an outage
-    #[arg(long, value_name = "NAME=URL", env = "GOSSIP_CDN_MIRROR", value_delimiter = ',', help_heading = "Sites and origins")]
+    /// The same
+    #[arg(long, env = "GOSSIP_CDN_MIRROR", hide = true)]
     pub(super) mirror: Vec<String>,
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',', help_heading = "Sites and origins")]

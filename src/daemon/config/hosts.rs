@@ -1,52 +1,30 @@
-//! Parses and validates `--host`. A value is either a host name of the node, or `NAME=BUCKET`, which serves a bucket as
-//! a website.
+//! The host names under which the node's API answers.
 
-use std::collections::BTreeMap;
-
-use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 use gossip_cdn_runtime::peers::host_of;
-use gossip_cdn_service::sites::captures_api;
 
-use super::{ConfigError, NodeConfig, origins};
+use super::{ConfigError, NodeConfig};
 
-/// Sorts the values into the node's names and the buckets by their names. Requests may use a name with any port.
-pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String, String>), ConfigError> {
-    let (mut hosts, mut sites) = (Vec::new(), BTreeMap::new());
-    for value in values {
-        let refuse = |why: &str| Err(ConfigError(format!("--host {value}: {why}")));
-        if value.contains([':', '/']) {
-            return refuse("give only the name, such as files.example.org, without a port or a path");
-        }
-        match value.split_once('=') {
-            None => hosts.push(value),
-            Some((_, bucket)) if !is_bucket_name(bucket) => return refuse(&ObjectError::Bucket.to_string()),
-            Some((name, _)) if !is_base_url(&format!("http://{}", name.strip_prefix("*.").unwrap_or(name))) => {
-                return refuse("expected NAME=BUCKET, such as www.example.org=site");
-            }
-            Some((name, _)) if sites.contains_key(&normal(name)) => return refuse("this host name is already mapped to a bucket"),
-            Some((name, bucket)) => drop(sites.insert(normal(name), bucket.to_owned())),
-        }
+/// Checks the values of `--host`. Requests may use a name with any port.
+pub(super) fn read(values: Vec<String>) -> Result<Vec<String>, ConfigError> {
+    for value in &values {
+        let why = match value.split_once('=') {
+            Some((name, bucket)) => format!("a bucket gets its name from `gossip-cdn site create {bucket} --domain {name} --plain` now"),
+            None if value.contains([':', '/']) => "give only the name, such as files.example.org, without a port or a path".to_owned(),
+            None => continue,
+        };
+        return Err(ConfigError(format!("--host {value}: {why}")));
     }
-    Ok((hosts, sites))
+    Ok(values)
 }
 
-/// Refuses to give a bucket or an origin a name under which clients or other nodes expect the node, or both the same.
-pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
-    let own = own(config, config.advertise.as_deref().unwrap_or_default());
-    let is_own = |name: &&String| captures_api(name, &own);
-    if let Some(name) = config.sites.keys().find(is_own) {
-        return Err(ConfigError(format!(
-            "--host: {name} is already used for the node's own API; use a different host name for the bucket"
-        )));
+/// Refuses the values of `--origin` and `--mirror`. A node that ignored them would show its API under their names.
+pub(super) fn refuse_origins(values: [Vec<String>; 4]) -> Result<(), ConfigError> {
+    if values.iter().flatten().all(String::is_empty) {
+        return Ok(());
     }
-    match config.origins.iter().find(|(name, _)| is_own(name) || config.sites.contains_key(*name)) {
-        Some((name, origin)) => {
-            let flag = origins::flag(origin.is_mirror);
-            Err(ConfigError(format!("{flag}: {name} is already used for the node's own API or a bucket; use a different host name")))
-        }
-        None => Ok(()),
-    }
+    let why = "--origin and --mirror are no settings of a node any more; remove them, and run once for the whole network: \
+               gossip-cdn site create SITE --domain NAME --origin URL [--preset mirror]";
+    Err(ConfigError(why.to_owned()))
 }
 
 /// All host names that the configuration gives the node's API.

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::io::{LogStatus, MemberView, Misbehaviour, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::{MemberState, NodeId, wire};
@@ -24,6 +23,7 @@ use gossip_cdn_service::admin::{self, NodeSnapshot, StoreSnapshot};
 use gossip_cdn_service::blobs::Counts;
 use gossip_cdn_service::network::is_answering;
 use gossip_cdn_service::{Error, Service};
+use gossip_cdn_sites::Sites;
 use gossip_cdn_store::DamageCounts;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -43,7 +43,7 @@ pub(crate) async fn metrics(
     ready: Data<Ready>,
     service: Data<Service>,
     state: Data<State>,
-    worker: Data<Worker>,
+    sites: Data<Sites>,
 ) -> Result<HttpResponse, HttpError> {
     let snapshot = service.snapshot().await?;
     let NodeSnapshot { status, placement, store, .. } = &snapshot;
@@ -55,7 +55,7 @@ pub(crate) async fn metrics(
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
     disk(&mut registry, store);
-    crate::origins::register(&mut registry, &worker.cache.describe());
+    crate::origins::register(&mut registry, &sites.describe_cache());
     members(&mut registry, status, &snapshot.members);
     pools(&mut registry, &service, &state);
     gauges(&mut registry, &service, &state, &snapshot);

@@ -2,13 +2,13 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_cache::Worker;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::status::StatusResponse;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::Surroundings;
 use gossip_cdn_service::auth::Exposure;
+use gossip_cdn_sites::Sites;
 
 use crate::auth::may::{MayCreate, MayRead};
 use crate::errors::HttpError;
@@ -24,9 +24,9 @@ pub(crate) async fn status(
     service: Data<Service>,
     ready: Data<Ready>,
     state: Data<State>,
-    worker: Data<Worker>,
+    sites: Data<Sites>,
 ) -> Result<HttpResponse, HttpError> {
-    let mut cache = worker.cache.describe();
+    let mut cache = sites.describe_cache();
     if may_read.is_err() {
         // The addresses of the origins are not for the nodes of other owners.
         cache.origins.clear();

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{Policy, PublicAccessBlock};
 use super::cors::CorsRules;
 use super::lifecycle::Lifecycle;
+use super::site::{FileSource, SiteSettings};
 use crate::object::Tags;
 use crate::object::archive::Versioning;
 use crate::object::lock::LockSettings;
@@ -34,7 +35,7 @@ pub struct BucketConfig {
     /// The CORS rules, which replace the node's own headers.
     #[serde(skip_serializing_if = "is_default")]
     pub cors: Option<CorsRules>,
-    /// Present if the bucket is served by its releases.
+    /// The site of the bucket's name.
     #[serde(skip_serializing_if = "is_default")]
     pub site: Option<SiteSettings>,
     /// The most bytes that the bucket may hold.
@@ -64,14 +65,6 @@ pub struct BucketConfig {
     /// The tags of the bucket.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: Tags,
-}
-
-/// The settings of a bucket that is a web site with releases.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SiteSettings {
-    /// Its host names at all nodes of the owner. `*.example.org` stands for the names of its previews.
-    pub domains: BTreeSet<String>,
 }
 
 impl BucketConfig {
@@ -108,6 +101,11 @@ impl BucketConfig {
     /// The public access block in force. By default it blocks nothing.
     pub fn access_block(&self) -> PublicAccessBlock {
         self.public_access_block.unwrap_or_default()
+    }
+
+    /// Whether it is a site that serves releases.
+    pub fn has_releases(&self) -> bool {
+        self.site.as_ref().is_some_and(|site| site.files == FileSource::Releases)
     }
 
     /// Whether every write adds a version.

@@ -33,7 +33,7 @@ impl Cors {
         let origin = text(header::ORIGIN);
         let has_credentials = || text(header::AUTHORIZATION).is_some() || request.query_string().contains("&X-Amz-Signature=");
         let service = request.app_data::<Data<Service>>().filter(|_| origin.is_some() || !has_credentials())?;
-        let site = || service.sites.find(|| host_name(request.head())).map(|site| site.bucket);
+        let site = || service.sites.find(|| host_name(request.head())).map(|site| site.record.name.clone());
         let in_path = || split(request.path()).filter(|(owner, ..)| owner.is_none()).map(|(_, bucket, _)| bucket.to_owned());
         let rules = service.buckets.bucket(&site().or_else(|| bucket_in_host(request)).or_else(in_path)?).ok()??.config.cors?;
         let method = text(header::ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(request.method().as_str());

@@ -8,35 +8,22 @@
 
 use std::collections::BTreeMap;
 
-use super::pattern::Pattern;
-use super::{MAX_RULES, rule_lines};
+use super::pattern::{Asked, Pattern, fill, split_url};
+use super::{MAX_RULES, Remark, rule_lines};
+use crate::keys::escaped;
 
 /// The most bytes of all names and values in a file.
 const MAX_BYTES: usize = 64 << 10;
 /// The headers that describe the framing or the identity of a body, which only the node knows.
-const RESERVED: [&str; 12] = [
-    "accept-ranges",
-    "connection",
-    "content-encoding",
-    "content-length",
-    "content-range",
-    "etag",
-    "keep-alive",
-    "repr-digest",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-];
+const RESERVED: [&str; 8] = ["content-length", "content-range", "etag", "repr-digest", "te", "trailer", "transfer-encoding", "upgrade"];
+/// The headers that the node sets by itself, or that tune another host's cache. Leaving them out does no harm.
+const SKIPPED: [&str; 5] = ["accept-ranges", "connection", "keep-alive", "netlify-cdn-cache-control", "netlify-vary"];
 
 /// The lines with which other hosts ask visitors for a password, as [`letters_of`] writes their names. `Basic-Auth` is
 /// Netlify's. Sent as headers, they would protect nothing, and could reveal the password.
 const PASSWORD_RULES: [&str; 4] = ["basicauth", "authorization", "wwwauthenticate", "htpasswd"];
 /// How the names of other instructions to a host or a proxy begin. Such a host acts on them, and does not send them.
 const INSTRUCTIONS: [&str; 4] = ["netlify", "xaccelredirect", "xsendfile", "xlitespeed"];
-/// Why a rule that restricts access is refused.
-pub const NO_PASSWORDS: &str = "a site cannot be protected by a password or a role, and everybody could read these pages; \
-                                remove them and this rule, or share them from a private bucket";
 
 /// A header's name in lowercase, and its value; `None` removes the header.
 type Line = (String, Option<String>);
@@ -45,62 +32,139 @@ type Line = (String, Option<String>);
 #[derive(Debug, Default)]
 pub struct HeaderRules(Vec<(Pattern, Vec<Line>)>);
 
+/// A `Basic-Auth` line, as it was written.
+pub struct PlainPassword {
+    /// The number of the line.
+    pub line: usize,
+    /// The pattern of its block, without a host name, because a file is protected under every name.
+    pub path: String,
+    /// Each as `USER:PASSWORD`.
+    pub logins: Vec<String>,
+}
+
 impl HeaderRules {
-    /// The error has the number of the line.
-    pub(super) fn parse(text: &str) -> Result<Self, (usize, String)> {
-        let (mut rules, mut bytes) = (Self::default(), 0);
+    /// Leaves out the lines about which it adds a remark. A password is an error: see [`take_passwords`].
+    pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
+        let mut rules = Self::default();
+        let mut bytes = 0;
         for (number, line) in rule_lines(text) {
-            bytes += if line.trim().starts_with('/') { 0 } else { line.trim().len() };
-            rules.add(line.trim()).map_err(|why| (number, why))?;
+            bytes += if is_pattern(line) { 0 } else { line.len() };
+            match rules.add(line) {
+                Ok(None) => {}
+                Ok(Some(name)) => remarks.push(Remark::warning(number, format!("{name} has no effect here, and is left out"))),
+                Err(why) => remarks.push(Remark::error(number, why)),
+            }
             if rules.0.len() > MAX_RULES || bytes > MAX_BYTES {
-                return Err((number, format!("a site can have at most {MAX_RULES} paths, and {MAX_BYTES} bytes of headers")));
+                remarks.push(Remark::error(number, format!("a site can have at most {MAX_RULES} paths, and {MAX_BYTES} bytes of headers")));
+                break;
             }
         }
-        Ok(rules)
+        rules
     }
 
-    fn add(&mut self, line: &str) -> Result<(), String> {
-        if line.starts_with('/') || line.starts_with("https://") || line.starts_with("http://") {
-            return Pattern::parse(line).map(|pattern| self.0.push((pattern, Vec::new())));
+    /// Returns the name of a header that it has skipped.
+    fn add(&mut self, line: &str) -> Result<Option<String>, String> {
+        if is_pattern(line) {
+            return Pattern::parse(line).map(|pattern| self.0.push((pattern, Vec::new()))).map(|()| None);
         }
         let removal = line.strip_prefix('!').map(|name| (name, None));
         let (name, value) = removal.or_else(|| line.split_once(':').map(|(name, value)| (name, Some(value.trim())))).unwrap_or_default();
         let name = name.trim().to_ascii_lowercase();
-        if is_password_rule(&name) {
-            return Err(format!("Basic-Auth and similar rules are not supported: {NO_PASSWORDS}"));
+        if SKIPPED.contains(&name.as_str()) {
+            return Ok(Some(name));
         }
-        let is_token = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if !is_token || value.is_some_and(|value| value.contains(|letter: char| letter.is_control() && letter != '\t')) {
-            return Err("expected a path, `Name: value`, or `! Name`".to_owned());
-        }
-        if RESERVED.contains(&name.as_str()) {
-            return Err(format!("only the node can set {name}"));
-        }
-        if INSTRUCTIONS.iter().any(|start| letters_of(&name).starts_with(start)) {
-            return Err(format!("{name} is an instruction to another host, and is not supported; remove it"));
-        }
-        let (pattern, lines) = self.0.last_mut().ok_or("a header needs a path above it")?;
-        if let Some(name) = pattern.names().find(|name| value.is_some_and(|value| value.contains(&format!(":{name}")))) {
-            return Err(format!("placeholders such as :{name} are not supported in a value"));
-        }
+        check_response_header(&name, value.unwrap_or_default())?;
+        let (_, lines) = self.0.last_mut().ok_or("a header needs a path above it")?;
         lines.push((name, value.map(str::to_owned)));
-        Ok(())
+        Ok(None)
+    }
+
+    /// The host names to which blocks are limited.
+    pub fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|(pattern, _)| pattern.host())
     }
 
     /// The values of each header that the rules name for a decoded path without its first slash. They replace the node's
     /// own, so an empty list removes the header.
-    pub fn of(&self, path: &str) -> BTreeMap<&str, Vec<&str>> {
+    pub fn of(&self, asked: &Asked<'_>, path: &str) -> BTreeMap<&str, Vec<String>> {
         let mut headers = BTreeMap::<_, Vec<_>>::new();
-        for (name, value) in self.0.iter().filter(|(pattern, _)| pattern.matches(path).is_some()).flat_map(|(_, lines)| lines) {
-            let values = headers.entry(name.as_str()).or_default();
-            match value {
-                Some(value) if name == "content-type" => *values = vec![value.as_str()],
-                Some(value) => values.push(value.as_str()),
-                None => values.clear(),
+        for (pattern, lines) in &self.0 {
+            let Some(captures) = pattern.matches(asked, path) else { continue };
+            let captures = Vec::from_iter(captures.into_iter().map(|(name, text)| (name, escaped(text))));
+            for (name, value) in lines {
+                let values = headers.entry(name.as_str()).or_default();
+                if value.is_none() || ["content-type", "content-encoding"].contains(&name.as_str()) {
+                    values.clear();
+                }
+                values.extend(value.as_ref().map(|value| fill(value, &captures)));
             }
         }
         headers
     }
+}
+
+fn is_pattern(line: &str) -> bool {
+    line.starts_with(['/', '*']) || split_url(line).is_some()
+}
+
+/// Takes the `Basic-Auth` lines out of a `_headers` file. The other rules keep their numbers, and comments are dropped,
+/// because they may hold an old password.
+pub fn take_passwords(text: &str) -> (String, Vec<PlainPassword>) {
+    let mut kept = String::new();
+    let mut passwords = Vec::new();
+    let mut pattern = None;
+    let mut length = 0;
+    for (number, line) in rule_lines(text) {
+        pattern = if is_pattern(line) { Some(split_url(line).map_or(line, |(_, path)| path)) } else { pattern };
+        let value = line.split_once(':').filter(|(name, _)| name.trim().eq_ignore_ascii_case("basic-auth"));
+        if let Some((path, (_, logins))) = pattern.zip(value) {
+            passwords.push(PlainPassword {
+                line: number,
+                path: path.to_owned(),
+                logins: logins.split_whitespace().map(Into::into).collect(),
+            });
+        } else {
+            kept.extend(std::iter::repeat_n('\n', (number - 1).saturating_sub(length)));
+            kept.extend([line, "\n"]);
+            length = number;
+        }
+    }
+    (kept, passwords)
+}
+
+/// Checks a header that a rule sets in responses. The error does not repeat the value.
+pub fn check_response_header(name: &str, value: &str) -> Result<(), String> {
+    if is_password_rule(name) {
+        return Err("this looks like a password, but would be sent to every visitor. A release can have one: write \
+                    `Basic-Auth: USER:PASSWORD` below a path in the _headers that you publish"
+            .to_owned());
+    }
+    check_header(name, value)?;
+    if INSTRUCTIONS.iter().any(|start| letters_of(name).starts_with(start)) {
+        return Err(format!("{name} is an instruction to another host, and is not supported; remove it"));
+    }
+    Ok(())
+}
+
+/// Checks a header that a rule sets in requests to another server.
+pub fn check_request_header(name: &str, value: &str) -> Result<(), String> {
+    check_header(name, value)?;
+    let is = |known: &&str| name.eq_ignore_ascii_case(known);
+    if ["host", "cdn-loop", "expect", "range"].iter().any(is) || name.to_ascii_lowercase().starts_with("if-") {
+        return Err(format!("only the node can set {name}; remove it"));
+    }
+    Ok(())
+}
+
+fn check_header(name: &str, value: &str) -> Result<(), String> {
+    let is_token = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if !is_token || value.contains(|letter: char| letter.is_control() && letter != '\t') {
+        return Err("expected a header with a name such as X-Frame-Options, and a value of one line".to_owned());
+    }
+    if RESERVED.iter().chain(&SKIPPED).any(|known| name.eq_ignore_ascii_case(known)) {
+        return Err(format!("only the node can set {name}; remove it"));
+    }
+    Ok(())
 }
 
 /// Whether a line with that name, in any spelling, is meant to ask visitors for a password.
@@ -118,40 +182,56 @@ fn letters_of(name: &str) -> String {
 mod tests {
     use super::*;
 
+    fn remarks(text: &str) -> Vec<Remark> {
+        let mut remarks = Vec::new();
+        HeaderRules::parse(text, &mut remarks);
+        remarks
+    }
+
+    fn headers(text: &str, host: &str, path: &str) -> String {
+        format!("{:?}", HeaderRules::parse(text, &mut Vec::new()).of(&Asked { host, ..Asked::default() }, path)).replace('"', "")
+    }
+
     #[test]
     fn matching_blocks_add_up_and_can_remove_a_header() {
-        let rules = HeaderRules::parse("/*\n  A: 1\n  B: x:y\r\n/app/*\n  a: 2\n  ! B\n/other\n  C: 3").unwrap();
-        assert_eq!(rules.of("app/x"), [("a", vec!["1", "2"]), ("b", vec![])].into());
-        assert_eq!(rules.of(""), [("a", vec!["1"]), ("b", vec!["x:y"])].into());
+        let text = "/*\n  A: 1\n  B: x:y\r\n/app/*\n  a: 2\n  ! B\n/other\n  C: 3";
+        assert_eq!([headers(text, "", "app/x"), headers(text, "", "")], ["{a: [1, 2], b: []}", "{a: [1], b: [x:y]}"]);
+    }
+
+    #[test]
+    fn a_block_can_name_a_host_and_a_value_can_have_placeholders() {
+        let text = "https://:project.pages.test/:id\n  A: :project/:id\n*.br\n  Content-Encoding: br";
+        assert_eq!(headers(text, "a.pages.test", "7"), "{a: [a/7]}");
+        assert_eq!([headers(text, "a.pages.test.b", "7"), headers(text, "a.test", "b/c.br")], ["{}", "{content-encoding: [br]}"]);
+    }
+
+    #[test]
+    fn passwords_are_taken_out_and_the_other_lines_keep_their_numbers() {
+        let (rest, passwords) = take_passwords("# a:old\nhttps://a.test/team/*\n  basic-auth: a:1 b:2\n  A: b");
+        assert_eq!(rest, "\nhttps://a.test/team/*\n\nA: b\n");
+        let [PlainPassword { line: 3, path, logins }] = &passwords[..] else { panic!("there is one password") };
+        assert!(path == "/team/*" && logins == &["a:1", "b:2"]);
     }
 
     #[test]
     fn a_password_rule_is_refused_in_any_spelling_and_its_password_is_not_repeated() {
         for name in ["Basic-Auth", "basic_auth ", "BASICAUTH", "Basic Auth", "X-Basic-Auth", "\"Basic-Auth\"", "Authorization"] {
-            let (line, why) = HeaderRules::parse(&format!("/*\n  {name}: team:hunter2")).unwrap_err();
-            assert!(line == 2 && why.contains("password") && !why.contains("hunter2"), "{name}: {why}");
+            let Remark { line, why, is_error } = remarks(&format!("/*\n  {name}: team:hunter2")).remove(0);
+            assert!(is_error && line == 2 && why.contains("password") && !why.contains("hunter2"), "{name}: {why}");
         }
         for text in ["/* Basic-Auth: team:hunter2", "/*\n  Basic-Auth = team:hunter2", "/*\n  Basic-Auth hunter2"] {
-            assert!(!HeaderRules::parse(text).unwrap_err().1.contains("hunter2"), "{text}");
+            assert!(!remarks(text)[0].why.contains("hunter2"), "{text}");
         }
-        assert!(HeaderRules::parse("/docs/basic-auth/*\n  Access-Control-Allow-Headers: Authorization").is_ok());
+        assert!(remarks("/docs/basic-auth/*\n  Access-Control-Allow-Headers: Authorization").is_empty());
     }
 
     #[test]
-    fn a_line_that_is_not_understood_is_refused_with_its_number() {
-        for text in [
-            "\nA: 1",
-            "/\n A",
-            "/:id\n A: :id",
-            "/\n A B: 1",
-            "/\n Content-Length: 1",
-            "/\n ! ETag",
-            "/\n Netlify-Vary: query",
-            "/\n X-Accel-Redirect: /internal",
-            "/\nhttps://example.org/*",
-            "/\n A: \u{7}",
-        ] {
-            assert_eq!(HeaderRules::parse(text).unwrap_err().0, 2, "{text}");
+    fn a_line_that_is_not_understood_is_refused_with_its_number_unless_it_is_harmless() {
+        for text in
+            ["\nA: 1", "/\n A", "/\n A B: 1", "/\n Content-Length: 1", "/\n ! ETag", "/\n X-Accel-Redirect: /internal", "/\n A: \u{7}"]
+        {
+            assert!(matches!(remarks(text)[..], [Remark { line: 2, is_error: true, .. }]), "{text}");
         }
+        assert!(matches!(remarks("/\n Netlify-Vary: query")[..], [Remark { line: 2, is_error: false, .. }]));
     }
 }

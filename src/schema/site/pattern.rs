@@ -1,20 +1,50 @@
-//! The patterns of paths in `_redirects` and `_headers`.
+//! The patterns in `_redirects` and `_headers`, and the placeholders that they fill.
 //!
-//! `:name` matches one segment, and one `*` matches any text, including slashes. A final slash does not matter.
+//! `:name` matches one segment, and one `*` matches any text, including slashes. A final slash does not matter. A
+//! pattern that is a URL matches only its host name.
 
 use percent_encoding::percent_decode_str;
 
 /// A pattern, without percent-encoding.
 #[derive(Debug)]
 pub(super) struct Pattern {
+    /// The host name in lowercase, whose labels may be placeholders.
+    host: Option<String>,
+    /// Whether it begins with `http://`. One with `https://` matches both schemes, as at hosts that force HTTPS.
+    is_plain_only: bool,
     /// The segments before the one with the `*`, or all of them.
     segments: Vec<String>,
     /// The text in its segment before the `*`, and all text after it.
     splat: Option<(String, String)>,
 }
 
+/// What the rules see of a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Asked<'a> {
+    /// The host name in lowercase.
+    pub host: &'a str,
+    /// Whether the visitor uses HTTPS.
+    pub is_https: bool,
+    /// The decoded path without its first slash.
+    pub path: &'a str,
+    /// The same as it was sent.
+    pub encoded_path: &'a str,
+    /// The query as it was sent.
+    pub query: &'a str,
+    /// The value of `Accept-Language`.
+    pub languages: &'a str,
+    /// The value of `Cookie`.
+    pub cookies: &'a str,
+}
+
 /// The names of the placeholders and what they have matched. That of the `*` is `splat`.
 pub(super) type Captures<'a> = Vec<(&'a str, &'a str)>;
+
+/// The scheme with the host, and the rest, if the text is a URL of the web.
+pub(super) fn split_url(text: &str) -> Option<(&str, &str)> {
+    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"))?;
+    Some(text.split_at(text.len() - rest.len() + rest.find(['/', '?', '#']).unwrap_or(rest.len())))
+}
 
 impl Pattern {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
@@ -22,8 +52,16 @@ impl Pattern {
         if text.contains(char::is_whitespace) {
             return Err("a path cannot contain a space; write %20, and put each header on a line of its own".to_owned());
         }
-        let path = text.strip_prefix('/').filter(|path| !path.contains('?') && path.matches('*').count() <= 1);
-        let path = path.ok_or_else(|| format!("{text:?} must be a path that starts with /, has no query, and has at most one *"))?;
+        let (base, path) = split_url(text).unwrap_or(("", text));
+        if base.is_empty() && !path.starts_with(['/', '*', ':']) {
+            return Err(format!("{text:?} must start with / or with https://"));
+        }
+        if path.contains('?') {
+            return Err(format!("{text:?} cannot have a ?; in a redirect, write each parameter after the path, as in /a id=:id /b/:id"));
+        }
+        if path.matches('*').count() > 1 {
+            return Err(format!("{text:?} can have only one *; use a placeholder such as :name for a single segment"));
+        }
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let (fixed, splat) = match path.split_once('*') {
             Some((before, after)) => {
@@ -33,33 +71,76 @@ impl Pattern {
             None => (path, None),
         };
         if splat.as_ref().is_some_and(|(start, end)| start.starts_with(':') || end.contains("/:")) {
-            return Err(format!("{text:?} cannot have a placeholder in or after the segment with the *"));
+            return Err(format!("{text:?} cannot have a placeholder in or after the segment with the *; move it before that"));
         }
-        Ok(Self { segments: fixed.split('/').filter(|segment| !segment.is_empty()).map(decode).collect(), splat })
+        let segments = fixed.split('/').filter(|segment| !segment.is_empty()).map(decode).collect();
+        let host = base.split_once("://").map(|(_, host)| host.to_ascii_lowercase());
+        Ok(Self { host, is_plain_only: base.starts_with("http:"), segments, splat })
+    }
+
+    /// The host name to which it is limited.
+    pub(super) fn host(&self) -> Option<&str> {
+        self.host.as_deref()
     }
 
     /// The names that [`Self::matches`] captures.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        self.segments.iter().filter_map(|segment| segment.strip_prefix(':')).chain(self.splat.as_ref().map(|_| "splat"))
+        let parts = self.segments.iter().map(String::as_str).chain(self.host.iter().flat_map(|host| host.split('.')));
+        parts.filter_map(|part| part.strip_prefix(':')).chain(self.splat.as_ref().map(|_| "splat"))
     }
 
-    /// Matches a decoded path without its first slash.
-    pub(super) fn matches<'a>(&'a self, mut path: &'a str) -> Option<Captures<'a>> {
+    /// Matches a path without its first slash, under the request's host name.
+    pub(super) fn matches<'a>(&'a self, asked: &Asked<'a>, path: &'a str) -> Option<Captures<'a>> {
         let mut captures = Vec::new();
-        for wanted in &self.segments {
-            let segment;
-            (segment, path) = path.split_once('/').unwrap_or((path, ""));
-            match wanted.strip_prefix(':') {
-                Some(name) if !segment.is_empty() => captures.push((name, segment)),
-                None if wanted == segment => {}
-                Some(_) | None => return None,
+        if let Some(host) = &self.host {
+            let rest = match_parts(host.split('.'), asked.host, '.', &mut captures)?;
+            if !rest.is_empty() || self.is_plain_only && asked.is_https {
+                return None;
             }
         }
+        let path = match_parts(self.segments.iter().map(String::as_str), path, '/', &mut captures)?;
         let Some((start, end)) = &self.splat else { return path.is_empty().then_some(captures) };
         let rest = if end.is_empty() { path } else { path.trim_end_matches('/') };
         captures.push(("splat", rest.strip_prefix(start)?.strip_suffix(end)?));
         Some(captures)
     }
+}
+
+/// Matches the first segments of a path or labels of a host name. Returns the text after them.
+fn match_parts<'a>(
+    parts: impl Iterator<Item = &'a str>,
+    mut text: &'a str,
+    separator: char,
+    captures: &mut Captures<'a>,
+) -> Option<&'a str> {
+    for wanted in parts {
+        let part;
+        (part, text) = text.split_once(separator).unwrap_or((text, ""));
+        match wanted.strip_prefix(':') {
+            Some(name) if !part.is_empty() => captures.push((name, part)),
+            None if wanted == part => {}
+            Some(_) | None => return None,
+        }
+    }
+    Some(text)
+}
+
+/// Replaces the placeholders in a text. Any other colon stays, as in `/wiki/Special:Search`.
+pub(super) fn fill(text: &str, values: &[(&str, String)]) -> String {
+    let mut pieces = text.split(':');
+    let mut filled = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let found = values.iter().filter(|(name, _)| !name.is_empty()).filter_map(|(name, value)| Some((piece.strip_prefix(name)?, value)));
+        match found.min_by_key(|(rest, _)| rest.len()) {
+            Some((rest, value)) => {
+                // With a further slash at its start, the text could name another host.
+                filled += value.trim_start_matches('/');
+                filled += if filled.ends_with('/') { rest.trim_start_matches('/') } else { rest };
+            }
+            None => filled.extend([":", piece]),
+        }
+    }
+    filled
 }
 
 #[cfg(test)]
@@ -85,7 +166,7 @@ mod tests {
             ("/a/:id", "a/", None),
         ] {
             let pattern = Pattern::parse(pattern).unwrap();
-            let found = pattern.matches(path).map(|all| all.iter().map(|(_, text)| *text).collect::<Vec<_>>().join(" "));
+            let found = pattern.matches(&Asked::default(), path).map(|all| all.iter().map(|(_, text)| *text).collect::<Vec<_>>().join(" "));
             assert_eq!(found.as_deref(), captured, "{pattern:?} {path}");
         }
     }

@@ -1,32 +1,27 @@
-//! Parses `_redirects` as Netlify does, without proxying and conditions, and finds what a path of a site leads to.
+//! Parses `_redirects` as Netlify does, and finds what a path of a site leads to.
 //!
 //! ```text
-//! /old/*     /new/:splat              a redirect, 301 by default
-//! /beta      /app.html     200!       a rewrite, even if the path has a file
-//! /*         /index.html   200        the fallback of a single-page application
+//! /old/*             /new/:splat                         a redirect, 301 by default
+//! /beta              /app.html                   200!    a rewrite, even if the path has a file
+//! /api/*             https://api.example/:splat  200     a proxy rule
+//! /store  id=:id     /blog/:id                           only with exactly this parameter
+//! /                  /de/                302!  Language=de
+//! /*                 /index.html                 200     the fallback of a single-page application
 //! ```
 
-use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
+mod rule;
 
-use super::pattern::Pattern;
-use super::{MAX_RULES, rule_lines};
+use percent_encoding::percent_decode_str;
+
+pub use self::rule::header_word;
+use self::rule::{Action, Rule};
+use super::pattern::{Asked, split_url};
+use super::{MAX_RULES, Remark, rule_lines};
 use crate::keys::{base_name, escaped, is_folder};
-
-const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
-const REWRITES: [u16; 4] = [200, 404, 410, 451];
 
 /// The rules in a `_redirects` file, in their order.
 #[derive(Debug, Default)]
 pub struct Redirects(Vec<Rule>);
-
-#[derive(Debug)]
-struct Rule {
-    from: Pattern,
-    to: String,
-    status: u16,
-    /// Whether it applies even if the path has a file.
-    is_forced: bool,
-}
 
 /// What a path leads to. Files are named by their paths without the first slash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,36 +32,88 @@ pub enum Route {
     Rewrite(String, u16),
     /// This `Location`, with this status.
     Redirect(String, u16),
+    /// Another server.
+    Proxy(Proxy),
     /// Nothing.
     NotFound,
 }
 
+/// The request that a proxy rule makes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Proxy {
+    /// The base URL of the server.
+    pub server: String,
+    /// The path and the query.
+    pub path: String,
+    /// The headers that the rule adds.
+    pub headers: Vec<(String, String)>,
+}
+
 impl Redirects {
-    /// The error has the number of the line.
-    pub(super) fn parse(text: &str) -> Result<Self, (usize, String)> {
-        let rule = |(count, (number, line))| match count < MAX_RULES {
-            true => Rule::parse(line).map_err(|why| (number, why)),
-            false => Err((number, format!("a site can have at most {MAX_RULES} redirects"))),
-        };
-        rule_lines(text).enumerate().map(rule).collect::<Result<_, _>>().map(Self)
+    /// Leaves out the lines about which it adds an error to `remarks`.
+    pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
+        let mut rules = Vec::new();
+        for (number, line) in rule_lines(text) {
+            if rules.len() == MAX_RULES {
+                remarks.push(Remark::error(number, format!("a site can have at most {MAX_RULES} redirects")));
+                break;
+            }
+            match Rule::parse(line) {
+                Ok(rule) => rules.push(rule),
+                Err(why) => remarks.push(Remark::error(number, why)),
+            }
+        }
+        Self(rules)
     }
 
-    /// Routes a decoded path without its first slash. It gets the first of: a forced rule; its file; a redirect; a file
-    /// that is carried along from an earlier release; a rewrite.
-    pub fn route(&self, path: &str, has_file: impl Fn(&str) -> bool, is_carried: impl Fn(&str) -> bool) -> Route {
-        let own = own_route(path, &has_file);
-        let mut rules = self.0.iter().filter(|rule| rule.is_forced || own.is_none());
-        match rules.find_map(|rule| Some((rule, rule.target(path)?))) {
-            Some((rule, target)) if REDIRECTS.contains(&rule.status) => Route::Redirect(target, rule.status),
-            Some((rule, target)) if rule.is_forced || !is_carried(path) => {
-                let target = percent_decode_str(target.split(['?', '#']).next().unwrap_or_default()).decode_utf8_lossy();
-                let target = target.trim_matches('/');
-                let mut files = [target.to_owned(), format!("{target}.html"), index_of(target)].into_iter();
-                files.find(|file| has_file(file)).map_or(Route::NotFound, |file| Route::Rewrite(file, rule.status))
-            }
-            Some(_) | None => own.unwrap_or_else(|| if is_carried(path) { Route::File(path.to_owned()) } else { Route::NotFound }),
-        }
+    /// The base URLs of the servers that its proxy rules lead to.
+    pub fn servers(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|rule| rule.action == Action::Proxy).filter_map(|rule| Some(split_url(&rule.to)?.0))
     }
+
+    /// The host names to which rules are limited.
+    pub fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|rule| rule.from.host())
+    }
+
+    /// Whether the route of a path may depend on the visitor's language or cookies.
+    pub fn has_conditions_for(&self, asked: &Asked<'_>) -> bool {
+        self.0.iter().any(|rule| rule.has_conditions() && rule.from.matches(asked, asked.path).is_some())
+    }
+
+    /// Routes a request. It gets the first of: a forced rule; its file; a redirect; a file that is carried along from
+    /// an earlier release; a rewrite or a proxy rule.
+    pub fn route(&self, asked: &Asked<'_>, has_file: impl Fn(&str) -> bool, is_carried: impl Fn(&str) -> bool) -> Route {
+        let own = own_route(asked, &has_file);
+        let mut rules = self.0.iter().filter(|rule| rule.is_forced || own.is_none());
+        let carried = || is_carried(asked.path).then(|| Route::File(asked.path.to_owned()));
+        let Some((rule, target)) = rules.find_map(|rule| Some((rule, rule.target(asked)?))) else {
+            return own.or_else(carried).unwrap_or(Route::NotFound);
+        };
+        let ruled = match rule.action {
+            Action::Redirect(status) => return Route::Redirect(target, status),
+            Action::Rewrite(status) => file_of(&target, &has_file).map_or(Route::NotFound, |file| Route::Rewrite(file, status)),
+            Action::Proxy => {
+                let (server, path) = split_url(target.split('#').next().unwrap_or_default()).unwrap_or_default();
+                let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
+                Route::Proxy(Proxy { server: server.to_owned(), path, headers: rule.headers.clone() })
+            }
+        };
+        carried().filter(|_| !rule.is_forced).unwrap_or(ruled)
+    }
+}
+
+/// The file that the target of a rewrite names.
+fn file_of(target: &str, has_file: impl Fn(&str) -> bool) -> Option<String> {
+    let target = percent_decode_str(target.split(['?', '#']).next().unwrap_or_default()).decode_utf8_lossy();
+    let target = target.trim_matches('/');
+    [target.to_owned(), format!("{target}.html"), index_of(target)].into_iter().find(|file| has_file(file))
+}
+
+/// Adds a query to a target that has none of its own.
+fn with_query(target: String, query: &str) -> String {
+    let (url, fragment) = target.split_at(target.find('#').unwrap_or(target.len()));
+    if query.is_empty() || url.contains('?') { target } else { format!("{url}?{query}{fragment}") }
 }
 
 fn index_of(folder: &str) -> String {
@@ -75,68 +122,17 @@ fn index_of(folder: &str) -> String {
 
 /// `P.html` comes before the folder `P/`, because Next.js writes both. A page's relative links need the right form of its
 /// path, so the other form is redirected. The target is relative, so that no path leads to another host.
-fn own_route(path: &str, has_file: impl Fn(&str) -> bool) -> Option<Route> {
+fn own_route(asked: &Asked<'_>, has_file: impl Fn(&str) -> bool) -> Option<Route> {
+    let path = asked.path;
+    let redirect = |target| Route::Redirect(with_query(target, asked.query), 302);
     let found = |file: String| has_file(&file).then_some(file);
     if is_folder(path) {
         let name = path.strip_suffix('/').filter(|name| !is_folder(name));
         let without_slash = || name.filter(|name| has_file(&format!("{name}.html"))).map(|name| format!("../{}", escaped(base_name(name))));
-        return found(index_of(path)).map(Route::File).or_else(|| without_slash().map(|target| Route::Redirect(target, 302)));
+        return found(index_of(path)).map(Route::File).or_else(|| without_slash().map(redirect));
     }
-    let with_slash = || found(index_of(path)).map(|_| Route::Redirect(format!("./{}/", escaped(base_name(path))), 302));
+    let with_slash = || found(index_of(path)).map(|_| redirect(format!("./{}/", escaped(base_name(path)))));
     found(path.to_owned()).or_else(|| found(format!("{path}.html"))).map(Route::File).or_else(with_slash)
-}
-
-impl Rule {
-    fn parse(line: &str) -> Result<Self, String> {
-        let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
-        let (from, to, status) = match words[..] {
-            [from, to] => (from, to, "301"),
-            [from, to, status] => (from, to, status),
-            _ => return Err("expected FROM TO [STATUS]; conditions are not supported".to_owned()),
-        };
-        let (is_forced, from) = (status.ends_with('!'), Pattern::parse(from)?);
-        let known = status
-            .strip_suffix('!')
-            .unwrap_or(status)
-            .parse()
-            .ok()
-            .filter(|status| REDIRECTS.contains(status) || REWRITES.contains(status));
-        let status = known.ok_or_else(|| format!("{status:?} is not one of the statuses {REDIRECTS:?} and {REWRITES:?}"))?;
-        let is_url = to.starts_with("https://") || to.starts_with("http://");
-        if !(to.starts_with('/') || is_url && REDIRECTS.contains(&status)) || to.contains(char::is_control) {
-            return Err(format!("{to:?} must be a path that starts with /, or the URL of a redirect; proxying is not supported"));
-        }
-        // Any other colon is text, as in `/wiki/Special:Search`.
-        let is_unknown =
-            |name: &str| from.names().all(|known| known != name) && ["/:", "=:"].iter().any(|start| to.contains(&[start, name].concat()));
-        if let Some((name, _)) = placeholders(to).find(|(name, _)| !name.is_empty() && is_unknown(name)) {
-            return Err(format!(":{name} is not a placeholder in the first path"));
-        }
-        if is_url && to.split('/').nth(2).is_some_and(|host| placeholders(host).any(|(name, _)| !name.is_empty())) {
-            return Err("a host name cannot have a placeholder, because visitors could then be sent anywhere".to_owned());
-        }
-        Ok(Self { from, to: utf8_percent_encode(to, CONTROLS).to_string(), status, is_forced })
-    }
-
-    /// Where it leads a path, if it matches.
-    fn target(&self, path: &str) -> Option<String> {
-        let (captures, mut target) = (self.from.matches(path)?, self.to.split(':').next().unwrap_or_default().to_owned());
-        for (name, rest) in placeholders(&self.to) {
-            let captured = captures.iter().find(|(known, _)| *known == name).filter(|_| !name.is_empty());
-            // With a further slash at its start, the target could name another host.
-            target += &captured.map_or(format!(":{name}"), |(_, text)| escaped(text.trim_start_matches('/')));
-            target += rest;
-        }
-        Some(if target.starts_with("//") && !self.to.starts_with("//") { format!("/{}", target.trim_start_matches('/')) } else { target })
-    }
-}
-
-/// For each colon in a target: the name after it, which is empty unless it starts with a letter, and the text after that.
-fn placeholders(target: &str) -> impl Iterator<Item = (&str, &str)> {
-    target.split(':').skip(1).map(|text| {
-        let end = text.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(text.len());
-        text.split_at(if text.starts_with(|letter: char| letter.is_ascii_alphabetic()) { end } else { 0 })
-    })
 }
 
 #[cfg(test)]
@@ -148,7 +144,7 @@ mod tests {
         let rules = "# comment\n/a.txt /x\n/beta /about 200!\n/old/* /:splat\n/u/:id https://example.org:8443/?user=:id 302 # why\n\
                      /gone /missing 410\n/moved.js /x\n/find /ü/Special:Search\n/* /index.html 200";
         let files = ["index.html", "a.txt", "beta", "about.html", "about/index.html", "docs/index.html", "news.html"];
-        let (rules, file) = (Redirects::parse(rules).unwrap(), |name: &str| Route::File(name.to_owned()));
+        let (rules, file) = (parsed(rules), |name: &str| Route::File(name.to_owned()));
         let (rewrite, redirect) =
             (|name: &str| Route::Rewrite(name.to_owned(), 200), |to: &str, status| Route::Redirect(to.to_owned(), status));
         for (path, route) in [
@@ -168,26 +164,99 @@ mod tests {
             ("old.js", file("old.js")),
             ("deep/link", rewrite("index.html")),
         ] {
-            assert_eq!(rules.route(path, |name| files.contains(&name), |name| name.ends_with(".js")), route, "{path}");
+            assert_eq!(
+                rules.route(&Asked { path, ..Asked::default() }, |name| files.contains(&name), |name| name.ends_with(".js")),
+                route,
+                "{path}"
+            );
         }
+    }
+
+    /// What a URL leads to at a site whose only files are `index.html` and `de.html`.
+    fn route(rules: &str, url: &str, header: &str) -> Route {
+        let (base, rest) = split_url(url).unwrap_or(("https://a.test", url));
+        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let encoded_path = path.strip_prefix('/').unwrap();
+        let path = &percent_decode_str(encoded_path).decode_utf8_lossy();
+        let (is_https, host) = (base.starts_with("https"), base.split_once("//").unwrap().1);
+        let asked = Asked { host, is_https, path, encoded_path, query, languages: header, cookies: header };
+        parsed(rules).route(&asked, |name| ["index.html", "de.html"].contains(&name), |_| false)
+    }
+
+    fn parsed(text: &str) -> Redirects {
+        let mut remarks = Vec::new();
+        let rules = Redirects::parse(text, &mut remarks);
+        assert!(remarks.is_empty(), "{remarks:?}");
+        rules
+    }
+
+    #[test]
+    fn each_kind_of_redirect_leads_where_its_host_documents() {
+        for (rules, url, header, location) in [
+            ("https://www.a.test/* https://a.test/:splat 301!", "https://www.a.test/x?y", "", Some("https://a.test/x?y")),
+            ("https://www.a.test/* https://a.test/:splat 301!", "/x", "", None),
+            ("https://chat.a.test https://b.test", "http://chat.a.test/x", "", None),
+            ("http://a.test/* https://a.test/:splat 301!", "http://a.test/", "", Some("https://a.test/")),
+            ("http://a.test/* https://a.test/:splat 301!", "/x", "", None),
+            ("/l2/* /layer-2/:splat/", "/l2/a/", "", Some("/layer-2/a/")),
+            ("/l2/* /layer-2/:splat/", "/l2", "", Some("/layer-2/")),
+            ("/app /app/ 301", "/app?a", "", Some("/app/?a")),
+            ("/app /app/ 301", "/app/", "", None),
+            ("/faq* /help:splat", "/faq-old", "", Some("/help-old")),
+            ("/dl/:os/:arch /get_:os_:arch#top", "/dl/linux/arm?v=1", "", Some("/get_linux_arm?v=1#top")),
+            ("/mail mailto:team@a.test", "/mail", "", Some("mailto:team@a.test")),
+            ("/store id=:id /blog/:id", "/store?id=a%20b", "", Some("/blog/a%20b")),
+            ("/store id=:id /blog/:id", "/store?id=1&other=2", "", None),
+            ("/store id=:id /blog/:id", "/store", "", None),
+            ("/go to=:url /:url", "/go?to=//b.test", "", Some("/b.test")),
+            ("/p a=1 b=:b /q?c=:b", "/p?b=x%26y&a=1", "", Some("/q?c=x%26y")),
+            ("/p a=1 /q", "/p?a=2", "", None),
+            ("/ /de 302! Language=fr,de", "/", "de-CH,en;q=0.8", Some("/de")),
+            ("/ /de 302! Language=de", "/", "en,de;q=0.8", None),
+            ("/ /de 302! Language=de", "/", "en; nf_lang=de", Some("/de")),
+            ("/ /de 302! Cookie=beta", "/", "a=1; Beta=", Some("/de")),
+            ("/ /de 302! Cookie=beta", "/", "a=beta", None),
+        ] {
+            let found = if let Route::Redirect(location, _) = route(rules, url, header) { Some(location) } else { None };
+            assert_eq!(found.as_deref(), location, "{rules}: {url}");
+        }
+        assert_eq!(route("/* index.html 200", "/a/b", ""), Route::Rewrite("index.html".into(), 200));
+    }
+
+    #[test]
+    fn a_proxy_rule_passes_on_the_path_as_it_was_sent() {
+        let rules = format!("/api/* https://api.test:8443/v1/:splat 200 {}", header_word("X-From", "a b"));
+        let headers = vec![("x-from".to_owned(), "a b".to_owned())];
+        let proxy = Proxy { server: "https://api.test:8443".into(), path: "/v1/@a%2fb?c".into(), headers };
+        assert_eq!(route(&rules, "/api/@a%2fb?c", ""), Route::Proxy(proxy));
+        assert!(parsed(&rules).servers().eq(["https://api.test:8443"]));
     }
 
     #[test]
     fn a_line_that_is_not_understood_is_refused_with_its_number() {
+        let first_line = |text: &str| {
+            let mut remarks = Vec::new();
+            Redirects::parse(text, &mut remarks);
+            remarks.first().map(|remark| remark.line)
+        };
         for line in [
             "/a",
             "/a /b 301 Country=de",
-            "/a id=:id /b",
+            "/a/* 200! Role=admin",
+            "/a https://b/ 200 Sign=TOKEN",
+            "/a /b 301 Other=1",
+            "/a /.netlify/functions/b 200",
+            "/a?id=:id /b",
             "a /b",
-            "/a b",
             "/a /b 299",
-            "/a https://b/ 200",
+            "/a https://b/ 404",
             "/*/* /b",
             "/a /:id",
             "/* https://b:splat",
+            "/{{ a }} /b",
         ] {
-            assert_eq!(Redirects::parse(&format!("/x /y\n\n{line}")).unwrap_err().0, 3, "{line}");
+            assert_eq!(first_line(&format!("/x /y\n\n{line}")), Some(3), "{line}");
         }
-        assert_eq!(Redirects::parse(&"/a /b\n".repeat(MAX_RULES + 1)).unwrap_err().0, MAX_RULES + 1);
+        assert_eq!(first_line(&"/a /b\n".repeat(MAX_RULES + 1)), Some(MAX_RULES + 1));
     }
 }

@@ -18,9 +18,13 @@ pub struct SitesResponse {
 pub struct SiteResponse {
     /// The host name. One that starts with `*.` stands for the previews of a site.
     pub name: String,
-    /// The bucket that is served, or null for an origin.
+    /// The site that has it.
+    pub site: String,
+    /// The host name to which it redirects, if it does.
+    pub redirects_to: Option<String>,
+    /// The bucket that is served, or null if the first page comes from an origin.
     pub bucket: Option<String>,
-    /// The base URL of the web server that is cached, or null for a bucket.
+    /// The base URL of the site's first origin, or null if it has none.
     pub origin: Option<String>,
     /// The traffic at this node in each of the last 60 minutes. The last entry is the present minute.
     pub minutes: Vec<Minute>,

@@ -30,7 +30,8 @@ impl FromStr for AddressRange {
 }
 
 impl AddressRange {
-    fn contains(self, address: IpAddr) -> bool {
+    /// Whether an address, in its canonical form, is in the range.
+    pub fn contains(self, address: IpAddr) -> bool {
         match (self.address, address) {
             (IpAddr::V4(ours), IpAddr::V4(theirs)) => (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits,
             (IpAddr::V6(ours), IpAddr::V6(theirs)) => (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits,

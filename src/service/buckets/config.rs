@@ -12,7 +12,7 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
     let block = before.access_block();
     let opens = after.public.iter().any(|prefix| !before.has_public_prefix(prefix))
         || after.is_listable && !before.is_listable
-        || after.site.is_some() && before.site.is_none();
+        || after.has_releases() && !before.has_releases();
     let has_new_policy = after.policy.is_some() && after.policy != before.policy;
     let default_days = after.lock.and_then(|lock| lock.default_retention).map(|default| default.period.days());
     let is_strong = may_be_strong && !after.is_eventual;
@@ -20,8 +20,8 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
         Err(Denial::PublicAccessBlocked.into())
     } else if after.versioning.is_some() && !is_strong {
         refuse("Only a strong bucket can keep versions, and a bucket that has kept versions stays strong.")
-    } else if after.site.is_some() && !is_strong {
-        refuse("Only a strong bucket can be a site with releases.")
+    } else if after.has_releases() && !is_strong {
+        refuse("Only a strong bucket can be a site with releases. The site of an eventual one needs files = \"bucket\".")
     } else if after.lock.is_some() && !after.keeps_versions() {
         refuse("Object lock needs versioning to be enabled, and to stay so.")
     } else if default_days.zip(after.max_retention_days).is_some_and(|(default, longest)| default > u64::from(longest)) {

@@ -186,12 +186,13 @@ fn excerpt(bytes: &Bytes, groups: &Range<u64>, wanted: &Range<u64>) -> Bytes {
 
 /// Fills a buffer from `offset` on, if the system has all these bytes in memory and can tell.
 #[cfg(target_os = "linux")]
-fn fill_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
+pub fn fill_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
     let length = buffer.len();
     rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, rustix::io::ReadWriteFlags::NOWAIT) == Ok(length)
 }
 
+/// Other systems cannot tell.
 #[cfg(not(target_os = "linux"))]
-fn fill_if_cached(_: &File, _: u64, _: &mut [u8]) -> bool {
+pub fn fill_if_cached(_: &File, _: u64, _: &mut [u8]) -> bool {
     false
 }

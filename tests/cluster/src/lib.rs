@@ -14,6 +14,7 @@ pub mod interruption;
 mod keys;
 pub mod overtime;
 pub mod peers;
+mod sites;
 pub mod voice;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -28,6 +29,7 @@ use ureq::http;
 
 pub use keys::{ROOT, key_id, root_key_variables};
 use overtime::Running;
+pub use sites::site_in_front_of;
 
 /// How long anything may take before a test gives up: ten times what it takes on a slow machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);

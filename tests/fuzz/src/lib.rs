@@ -12,6 +12,7 @@
 
 mod connection;
 mod credentials;
+pub mod guarded;
 mod random;
 mod requests;
 mod victim;
@@ -51,7 +52,7 @@ pub struct Report {
 /// Starts a locked node on which the private object is next to a public prefix, and its bucket is also a web site.
 pub fn start_node() -> (Node, Target) {
     // The HTTP library logs every malformed request as an error.
-    let node = Node::locked_with(&["--failed-logins", "0", "--log", "error,actix_http=off", "--host", &format!("{SITE}={BUCKET}")]);
+    let node = Node::locked_with(&["--failed-logins", "0", "--log", "error,actix_http=off"]).serving(SITE, BUCKET);
     node.write(&format!("/{BUCKET}/{PUBLIC_PREFIX}a.txt"), b"public");
     assert_eq!(node.as_admin("PATCH", &format!("/-/buckets/{BUCKET}?public=true&listable=true&prefix={PUBLIC_PREFIX}")).status, 200);
     let other_key = node.issue(&[&format!("admin:{OTHER_BUCKET}")]);

@@ -204,7 +204,7 @@ fn fill(template: &str, victim: &Victim) -> String {
 }
 
 /// Changes the spelling of a random part of an ASCII text. The first character stays, because a path must start with it.
-fn respell(random: &mut Random, text: &str) -> String {
+pub(crate) fn respell(random: &mut Random, text: &str) -> String {
     let (before, rest) = text.split_at((1 + random.below(text.len().max(1))).min(text.len()));
     let longest = random.pick(&[1, 2, 4, 64]);
     let (part, after) = rest.split_at((1 + random.below(longest)).min(rest.len()));

@@ -19,7 +19,7 @@ fn paths_of(id: impl std::fmt::Display) -> Vec<String> {
 
 #[test]
 fn a_stranger_learns_nothing_of_a_bucket_until_it_is_public() {
-    let node = Node::start(&["--closed", "--host", "www.example.org=files"]);
+    let node = Node::start(&["--closed"]).serving("www.example.org", "files");
     node.write("/files/live", b"secret");
     node.write("/files/deleted", b"x");
     node.as_admin("DELETE", "/files/deleted");

@@ -67,7 +67,7 @@ fn a_public_bucket_can_be_listed_only_if_it_is_also_listable() {
 
 #[test]
 fn a_public_prefix_shows_nothing_outside_itself() {
-    let node = Node::locked_with(&["--host", "www.example.org=app"]);
+    let node = Node::locked().serving("www.example.org", "app");
     node.write("/app/www/index.html", b"welcome");
     node.write("/app/www/docs/a.txt", b"a");
     let outside = ["index.html", "404.html", "www.txt", "www2/unshared.txt"].map(|key| format!("/app/{key}"));

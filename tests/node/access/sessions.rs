@@ -94,9 +94,9 @@ fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
     let other = begin(&node, ROOT);
     node.write("/blog/a", b"a");
     assert!(works(&node, &exposed));
-    assert_eq!(node.as_admin("PATCH", "/-/buckets/blog?site=true&domain=*.example.org").status, 200);
+    assert_eq!(node.as_admin("PATCH", "/-/sites/blog?domain=*.example.org").status, 200);
     assert!(!works(&node, &exposed) && works(&node, &other));
-    assert_eq!(node.as_admin("PATCH", "/-/buckets/blog?remove_domain=*.example.org").status, 200);
+    assert_eq!(node.as_admin("PATCH", "/-/sites/blog?remove_domain=*.example.org").status, 200);
     assert!(!works(&node, &exposed), "removing the site does not bring back what its scripts have read");
     node.server.terminate();
     node.restart();
@@ -105,10 +105,9 @@ fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
 
 #[test]
 fn a_session_ends_when_an_origin_takes_the_name_at_which_it_began() {
-    let mut node = Node::locked();
+    let node = Node::locked();
     let exposed = key_in(&node.ask_with(ROOT, "POST", "/-/sessions", &[("host", "files.example.org")], Some(b"")));
     let other = begin(&node, ROOT);
-    node.server.terminate();
-    node.restart_with(&["--origin", "files.example.org=http://127.0.0.1:9"]);
+    let node = node.caching("files.example.org", "http://127.0.0.1:9");
     assert!(!works(&node, &exposed) && works(&node, &other));
 }

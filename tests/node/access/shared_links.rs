@@ -182,7 +182,7 @@ fn a_link_opens_nothing_in_a_later_bucket_of_the_same_name() {
 
 #[test]
 fn no_uploaded_page_opens_at_a_url_with_a_link() {
-    let node = Node::locked_with(&["--host", "www.example.org=album"]);
+    let node = Node::locked().serving("www.example.org", "album");
     let page = b"<meta name=referrer content=unsafe-url><a href=https://example.com/>Continue</a>";
     let active = ["in/a.html", "in/a.svg", "in/a.xhtml", "in/a.xml", "in/a.pdf", "public/a.html"];
     for key in active.into_iter().chain(["404.html", "public/index.html", "in/a.png", "in/a.csv"]) {

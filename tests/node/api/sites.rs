@@ -32,7 +32,7 @@ fn a_folder_shows_its_index_or_a_list_and_other_paths_the_page_for_404() {
 
 #[test]
 fn the_name_of_a_bucket_leads_to_that_bucket_and_to_nothing_else() {
-    let node = Node::start(&["--host", "www.example.org=site"]);
+    let node = Node::start(&[]).serving("www.example.org", "site");
     for path in ["/site/index.html", "/site/status", "/site/404.html", "/site//example.com/a", "/other/a"] {
         node.put(path, path.as_bytes());
     }
@@ -51,7 +51,7 @@ fn the_name_of_a_bucket_leads_to_that_bucket_and_to_nothing_else() {
 
 #[test]
 fn a_browser_gets_a_page_for_a_missing_path_under_the_name_of_a_bucket() {
-    let node = Node::start(&["--host", "www.example.org=site"]);
+    let node = Node::start(&[]).serving("www.example.org", "site");
     node.put("/site/index.html", b"home");
     let page = node.get_with("/missing", &[SITE, ("accept", "text/html")]);
     assert_eq!((page.status, page.header("content-type")), (404, "text/html; charset=utf-8"));

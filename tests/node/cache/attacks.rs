@@ -83,7 +83,7 @@ fn basic(pair: &str) -> String {
 #[test]
 fn the_root_secret_is_not_passed_on_in_any_form() {
     let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
-    let node = Node::locked_with(&["--origin", &origin.flag()]);
+    let node = origin.behind(Node::locked());
     let (_, secret) = ROOT.split_once(':').unwrap();
     for value in [basic(ROOT), basic(&format!("other:{secret}")), format!("Bearer {secret}"), format!("Token {ROOT}")] {
         for method in ["GET", "POST"] {
@@ -97,7 +97,7 @@ fn the_root_secret_is_not_passed_on_in_any_form() {
 #[test]
 fn an_applications_user_may_have_the_root_keys_name_and_locks_nobody_out() {
     let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
-    let node = Node::locked_with(&["--origin", &origin.flag(), "--failed-logins", "2"]);
+    let node = origin.behind(Node::locked_with(&["--failed-logins", "2"]));
     let status = |pair: &str| get_with(&node, "/", &[("authorization", &basic(pair))]).status;
     assert!((0..15).all(|_| status("root:the-users-password") == 200));
     assert_eq!(status(ROOT), 400);
@@ -123,7 +123,7 @@ fn a_login_that_is_bound_to_a_connection_serves_no_other_request() {
             earlier += 1;
         }
     });
-    let node = Node::start(&["--no-bootstrap", "--workers", "1", "--origin", &origin.flag()]);
+    let node = origin.behind(Node::start(&["--no-bootstrap", "--workers", "1"]));
     for login in ["NTLM ada", "Negotiate ada", "Unheard-Of ada"] {
         for method in ["GET", "POST"] {
             assert_eq!(try_ask(&node, method, "/", &[("authorization", login)]).unwrap().text(), login);
@@ -136,7 +136,7 @@ fn a_login_that_is_bound_to_a_connection_serves_no_other_request() {
 #[test]
 fn a_stranger_cannot_purge_and_a_url_has_few_variants() {
     let origin = Origin::start(|_, wire| wire.respond(200, &format!("{FRESH}|vary: kind"), ""));
-    let node = Node::locked_with(&["--origin", &origin.flag()]);
+    let node = origin.behind(Node::locked());
     let is_hit = |kind: usize| how(&get_with(&node, "/a", &[("kind", &kind.to_string())])) == "hit";
     assert!(!(0..17).any(is_hit) && (1..17).all(is_hit) && !is_hit(0));
     let status = |key: &str| node.ask(key, "POST", &format!("/-/purges?url=http://{NAME}/b")).status;
@@ -152,10 +152,11 @@ fn a_stranger_cannot_purge_and_a_url_has_few_variants() {
 #[test]
 fn a_guest_is_no_home_and_its_purges_are_its_own() {
     let (origin, version) = Origin::with_versions();
-    let founder = Node::locked_with(&["--origin", &origin.flag()]);
+    let founder = origin.behind(Node::locked());
     let invitation = founder.as_admin("POST", "/invitations?owner=ada").json();
-    let guest = Node::start(&["--join", invitation["invitation"].as_str().unwrap(), "--origin", &origin.flag()]);
+    let guest = Node::start(&["--join", invitation["invitation"].as_str().unwrap()]);
     eventually("the two have met", || [&founder, &guest].iter().all(|node| alive(node) == 2));
+    guest.apply_site("www", &format!("files = 'bucket'\n{}", origin.site()));
     let pages = |node: &Node| (0..8).map(|number| get(node, &format!("/{number}")).text()).collect::<String>();
     assert_eq!((pages(&founder), pages(&guest), origin.count()), ("0".repeat(8), "0".repeat(8), 16));
     version.raise();

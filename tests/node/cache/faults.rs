@@ -66,7 +66,7 @@ fn entries_survive_a_kill_and_damaged_ones_are_fetched_again() {
 fn the_cache_stays_within_the_space_and_makes_way_for_uploads() {
     let origin =
         Origin::start(|seen, wire| wire.file(seen, FRESH, "\"1\"", &noise(if seen.path == "/huge" { 30 * MIB } else { MIB / 2 }, 1)));
-    let node = Node::start(&["--no-bootstrap", "--space", "16MiB", "--origin", &origin.flag()]);
+    let node = origin.behind(Node::start(&["--no-bootstrap", "--space", "16MiB"]));
     let cached = || usize::try_from(node.status()["cache"]["bytes"].as_u64().unwrap()).unwrap();
     assert!([(); 2].iter().all(|()| get(&node, "/hot").body.len() == MIB / 2));
     assert!(get(&node, "/huge").body == noise(30 * MIB, 1));

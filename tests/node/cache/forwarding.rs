@@ -4,11 +4,11 @@ use std::io::Write as _;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use gossip_cdn_cluster::{Node, Start, send};
+use gossip_cdn_cluster::{Node, Start, send, site_in_front_of};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use super::origin::{FRESH, NAME, Origin, Seen, Step, get, purge, try_ask};
+use super::origin::{FRESH, NAME, Origin, Seen, Step, get, node_with, purge, try_ask};
 
 #[test]
 fn the_origin_gets_the_public_host_whose_port_is_in_the_key_and_a_purge_covers_all_ports() {
@@ -37,8 +37,7 @@ fn the_origin_gets_the_public_host_whose_port_is_in_the_key_and_a_purge_covers_a
 fn a_mirror_gets_its_own_name() {
     let origin =
         Origin::start(|seen, wire| wire.respond(200, "", format!("http://{} {}", seen.header("host"), seen.header("x-forwarded-host"))));
-    let variables = vec![("GOSSIP_CDN_MIRROR".to_owned(), origin.flag())];
-    let node = Node::start_with(Start { flags: vec!["--no-bootstrap".into()], variables, ..Start::default() });
+    let node = node_with(&origin.mirror());
     assert_eq!(get(&node, "/").text(), format!("{} {NAME}", origin.url));
 }
 
@@ -92,17 +91,16 @@ fn the_public_name_is_sent_in_tls_and_the_certificate_may_be_for_it_or_for_the_n
     let trusted = folder.path().join("trusted");
     std::fs::write(&trusted, public_certificate + &own_certificate).unwrap();
     let cases = [
-        ("origin", "public.test", format!("127.0.0.1:{public}"), Some("public.test")),
-        ("origin", "own.test", format!("localhost:{own}"), Some("own.test")),
-        ("mirror", "mirror.test", format!("localhost:{own}"), Some("localhost")),
-        ("origin", "neither.test", format!("127.0.0.1:{own}"), None),
-        ("origin", "untrusted.test", format!("127.0.0.1:{untrusted}"), None),
+        ("", "public.test", format!("127.0.0.1:{public}"), Some("public.test")),
+        ("", "own.test", format!("localhost:{own}"), Some("own.test")),
+        ("preset = 'mirror'", "mirror.test", format!("localhost:{own}"), Some("localhost")),
+        ("", "neither.test", format!("127.0.0.1:{own}"), None),
+        ("", "untrusted.test", format!("127.0.0.1:{untrusted}"), None),
     ];
-    let mut flags = vec!["--no-bootstrap".to_owned()];
-    flags.extend(cases.iter().map(|(kind, name, address, _)| format!("--{kind}={name}=https://{address}")));
     let variables = vec![("SSL_CERT_FILE".to_owned(), trusted.display().to_string())];
-    let node = Node::start_with(Start { flags, variables, ..Start::default() });
-    for (_, name, _, sent) in cases {
+    let node = Node::start_with(Start { flags: vec!["--no-bootstrap".to_owned()], variables, ..Start::default() });
+    for (preset, name, address, sent) in cases {
+        node.apply_site(&name.replace('.', "-"), &format!("{preset}\n{}", site_in_front_of(name, &format!("https://{address}"))));
         let answer = node.get_with("/", &[("host", name)]);
         match sent {
             Some(sent) => assert_eq!(answer.text(), sent),

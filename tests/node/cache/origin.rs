@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use gossip_cdn_cluster::{Answer, Node, alive, eventually, try_send};
+use gossip_cdn_cluster::{Answer, Node, alive, eventually, site_in_front_of, try_send};
 
 /// The host name of the origin's clients.
 pub const NAME: &str = "www.example.org";
@@ -29,6 +29,7 @@ pub struct Origin {
     pub url: String,
     seen: Arc<Mutex<Vec<Seen>>>,
     is_down: Arc<AtomicBool>,
+    probes: Step,
 }
 
 /// A number that a test raises, and that the origin reads or waits for.
@@ -116,16 +117,26 @@ impl Wire {
 }
 
 impl Origin {
-    /// Answers each request on a thread and a connection of its own.
+    /// Answers each request on a thread and a connection of its own. The probes of nodes get 200, and are not counted.
     pub fn start(answer: impl Fn(&Seen, &mut Wire) + Send + Sync + 'static) -> Self {
         let (listener, answer) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(answer));
-        let origin = Self { url: format!("http://{}", listener.local_addr().unwrap()), seen: Arc::default(), is_down: Arc::default() };
+        let origin = Self {
+            url: format!("http://{}", listener.local_addr().unwrap()),
+            seen: Arc::default(),
+            is_down: Arc::default(),
+            probes: Step::default(),
+        };
+        let probes = origin.probes.clone();
         let (all, is_down) = (Arc::clone(&origin.seen), Arc::downgrade(&origin.is_down));
         std::thread::spawn(move || {
             for (stream, is_down) in listener.incoming().map_while(|stream| stream.ok().zip(is_down.upgrade())) {
-                let (all, answer) = (Arc::clone(&all), Arc::clone(&answer));
+                let (all, answer, probes) = (Arc::clone(&all), Arc::clone(&answer), probes.clone());
                 std::thread::spawn(move || {
                     if let Some(seen) = Seen::read(&stream).ok().filter(|_| !is_down.load(Ordering::SeqCst)) {
+                        if seen.header("user-agent") == "gossip-cdn-probe" {
+                            probes.raise();
+                            return Wire(stream).respond(200, "", "");
+                        }
                         all.lock().unwrap().push(seen.clone());
                         answer(&seen, &mut Wire(stream));
                     }
@@ -153,33 +164,54 @@ impl Origin {
         self.seen.lock().unwrap().clone()
     }
 
+    pub fn probes(&self) -> usize {
+        self.probes.get()
+    }
+
     pub fn count(&self) -> usize {
         self.seen.lock().unwrap().len()
     }
 
-    /// The value for `--origin`.
-    pub fn flag(&self) -> String {
-        format!("{NAME}={}", self.url)
+    /// The file of the site `www` in front of it. Further settings of its only rule may follow.
+    pub fn site(&self) -> String {
+        site_in_front_of(NAME, &self.url)
+    }
+
+    /// The same with the preset for mirrors.
+    pub fn mirror(&self) -> String {
+        format!("preset = 'mirror'\n{}", self.site())
+    }
+
+    /// Puts a node in front of it.
+    pub fn behind(&self, node: Node) -> Node {
+        node.caching(NAME, &self.url)
     }
 
     /// An open node that is alone.
     pub fn node(&self) -> Node {
-        Node::start(&["--no-bootstrap", "--origin", &self.flag()])
+        self.behind(Node::alone())
     }
 
     /// Three nodes of a closed network that know each other.
     pub fn network(&self) -> Vec<Node> {
-        self.network_as("--origin")
+        network_with(&self.site())
     }
+}
 
-    /// The same, with `--origin` or `--mirror`.
-    pub fn network_as(&self, kind: &str) -> Vec<Node> {
-        let flags = [kind, &self.flag()];
-        let mut nodes = vec![Node::locked_with(&flags)];
-        nodes.extend([nodes[0].add_member(&flags), nodes[0].add_member(&flags)]);
-        eventually("all nodes know each other", || nodes.iter().all(|node| alive(node) == 3));
-        nodes
-    }
+/// Three nodes of a closed network that know each other, and serve that file as the site `www`.
+pub fn network_with(site: &str) -> Vec<Node> {
+    let mut nodes = vec![Node::locked()];
+    nodes.extend([nodes[0].add_member(&[]), nodes[0].add_member(&[])]);
+    eventually("all nodes are ready", || nodes.iter().all(|node| alive(node) == 3 && node.get("/readyz").status == 200));
+    nodes[0].apply_site("www", site);
+    nodes
+}
+
+/// An open node that is alone, and serves that file as the site `www`.
+pub fn node_with(site: &str) -> Node {
+    let node = Node::alone();
+    node.apply_site("www", site);
+    node
 }
 
 /// Sends a request under the origin's name. It fails if the response breaks off.

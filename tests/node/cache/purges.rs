@@ -20,6 +20,8 @@ fn versions(nodes: &[Node]) -> String {
 fn a_purge_names_a_url_a_prefix_or_a_group_and_makes_no_record() {
     let (origin, version) = Origin::with_versions();
     let nodes = origin.network();
+    let records = || nodes[0].status()["records"].clone();
+    let before = records();
     assert_eq!(versions(&nodes), "0000");
     for (node, (path, flags, expected)) in
         nodes.iter().zip([("/a", vec![], "1000"), ("/news/", vec!["--prefix"], "1022"), ("", vec!["--group", "news2"], "1023")])
@@ -29,8 +31,8 @@ fn a_purge_names_a_url_a_prefix_or_a_group_and_makes_no_record() {
         assert!(ended.text().contains("at 3 of 3 nodes"), "{}", ended.text());
         assert_eq!(versions(&nodes), expected);
     }
-    assert_eq!(nodes[0].read("/status").json()["records"], 0);
-    for (query, status) in [("/a&prefix=true", 400), ("/a&group=b", 400), ("/%C3%BC", 400), (".other/", 404)] {
+    assert_eq!(records(), before);
+    for (query, status) in [("/a&prefix=true", 400), ("/a&group=b", 400), (".other/", 404)] {
         nodes[0].as_admin("POST", &format!("/-/purges?url=http://{NAME}{query}")).problem(status);
     }
 }

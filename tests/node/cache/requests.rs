@@ -21,9 +21,13 @@ fn a_response_is_fetched_once_and_then_answers_conditions_ranges_and_head() {
     assert_eq!(try_ask(&node, "HEAD", "/status?a=%2f", &[]).unwrap().header("content-length"), "10");
     assert_eq!(origin.seen().iter().map(|seen| seen.path.as_str()).collect::<Vec<_>>(), ["/status?a=%2f"]);
 
-    let counted = &node.status()["cache"]["origins"][NAME];
+    let counted = &node.status()["cache"]["origins"]["www/app"];
     assert_eq!((&counted["requests"]["hit"], &counted["origin_bytes"]), (&5.into(), &10.into()));
-    assert!(node.get("/metrics").text().contains(&format!("http_cache_requests_total{{site=\"{NAME}\",result=\"miss\"}} 1\n")));
+    assert!(
+        node.get("/metrics")
+            .text()
+            .contains(&format!("http_cache_requests_total{{site=\"{NAME}\",origin=\"www/app\",result=\"miss\"}} 1\n"))
+    );
     assert!(run(&node.url(""), &["status"]).expect(0).lines().iter().any(|line| line.contains("hit_rate") && line.ends_with("0.833")));
 }
 
@@ -101,8 +105,9 @@ fn an_upload_reaches_the_origin_and_a_websocket_carries_both_ways() {
         std::io::copy(&mut (&wire.0).take(8), &mut &wire.0).unwrap();
     });
     let (node, body) = (origin.node(), noise(3 * MIB, 1));
+    let before = node.status()["blobs"].clone();
     let echo = send("PUT", &node.url("/blobs"), &[("host", NAME)], Some(&body));
-    assert!(echo.status == 201 && echo.body == body && how(&echo) == "fwd=method" && node.status()["blobs"] == 0);
+    assert!(echo.status == 201 && echo.body == body && how(&echo) == "fwd=method" && node.status()["blobs"] == before);
 
     let mut socket = TcpStream::connect(node.server.authority()).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -120,24 +125,22 @@ fn an_upload_reaches_the_origin_and_a_websocket_carries_both_ways() {
 }
 
 #[test]
-fn origins_in_the_configuration_file_change_without_a_restart() {
+fn a_site_changes_its_origin_without_a_restart() {
     let [one, other] = ["one", "other"].map(|text| Origin::start(move |_, wire| wire.respond(200, FRESH, text)));
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("node.toml");
-    std::fs::write(&file, "").unwrap();
-    let node = Node::start(&["--no-bootstrap", "--config", file.to_str().unwrap()]);
+    let node = Node::alone();
     assert_eq!(get(&node, "/a").status, 421);
-    for (setting, origin, text) in [("origin", &one, "one"), ("origin", &other, "other"), ("mirror", &one, "one")] {
-        std::fs::write(&file, format!("{setting} = [\"{}\"]", origin.flag())).unwrap();
-        eventually("the node uses the new origin", || get(&node, "/a").text() == text);
+    for (site, text) in [(one.site(), "one"), (other.site(), "other"), (one.mirror(), "one")] {
+        node.apply_site("www", &site);
+        assert_eq!(get(&node, "/a").text(), text);
     }
 }
 
 #[test]
-fn a_name_cannot_be_both_an_origins_and_the_nodes() {
-    for flags in [["--origin", "localhost=http://a", "--host", "b"], ["--origin", "b=http://a", "--host", "b=site"]] {
-        assert!(refusal(node_command().arg("node").args(flags)).contains("--origin"));
+fn the_former_settings_of_a_node_are_refused_with_the_command_that_replaces_them() {
+    for flags in [["--origin", "a.test=http://a"], ["--mirror", "a.test=http://a"], ["--host", "a.test=site"]] {
+        assert!(refusal(node_command().arg("node").args(flags)).contains("gossip-cdn site create"));
     }
+    assert!(refusal(node_command().arg("node").env("GOSSIP_CDN_ORIGIN", "a.test=http://a")).contains("gossip-cdn site create"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::thread::scope;
 
 use gossip_cdn_cluster::{Node, eventually, noise};
 
-use super::origin::{FRESH, MIB, Origin, Step, get, get_with, how, try_ask};
+use super::origin::{FRESH, MIB, Origin, Step, get, get_with, how, network_with, node_with, try_ask};
 
 const OLD: &str = "last-modified: Sun, 09 Sep 2001 01:36:40 GMT";
 /// Headers that give a page no lifetime. A path names one of them by its position.
@@ -59,7 +59,7 @@ fn a_response_that_was_never_fresh_does_not_cover_an_outage() {
 #[test]
 fn a_mirror_covers_an_outage_with_what_anonymous_requests_have_fetched_even_after_a_restart() {
     let (origin, step) = never_fresh();
-    let mut nodes = origin.network_as("--mirror");
+    let mut nodes = network_with(&origin.mirror());
     assert_eq!(statuses(&nodes[..1], "index", &[]), [200]);
     assert_eq!(get_with(&nodes[0], "/1/me", &[("x-api-key", "ada")]).status, 200);
     step.raise();
@@ -72,11 +72,10 @@ fn a_mirror_covers_an_outage_with_what_anonymous_requests_have_fetched_even_afte
 #[test]
 fn a_mirror_shares_nothing_that_it_has_stored_when_it_becomes_an_origin() {
     let (origin, step) = never_fresh();
-    let mut node = Node::start(&["--no-bootstrap", "--mirror", &origin.flag()]);
+    let node = node_with(&origin.mirror());
     assert_eq!(get(&node, "/2/index").status, 200);
     step.raise();
-    node.server.kill();
-    node.restart_with(&["--no-bootstrap", "--origin", &origin.flag()]);
+    node.apply_site("www", &origin.site());
     assert_eq!(get(&node, "/2/index").status, 503);
 }
 

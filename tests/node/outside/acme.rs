@@ -272,3 +272,20 @@ fn an_expulsion_and_a_new_secret_each_give_the_sites_new_tls_keys() {
     roll(&mut nodes, &authority.trusted_beside(new.variables()));
     await_new_key(&nodes);
 }
+
+#[test]
+fn the_printed_link_of_a_preview_opens_over_https() {
+    let authority = Authority::start(90 * 24 * 3600);
+    let start = Start {
+        listen: format!("127.0.0.1:{}", authority.checked),
+        flags: ["--acme", "--acme-directory", &authority.directory].map(str::to_owned).to_vec(),
+        variables: authority.trusted_beside(root_key_variables(ROOT)),
+        ..Start::default()
+    };
+    let (node, draft) = (Node::start_with(start), Folder::with(&[("index.html", "draft")]));
+    let link =
+        admin(&node, &["publish", draft.path(), "site", "--preview", "pr-7", "--domain", "*.try.example.test"]).expect(0).text().to_owned();
+    let to = format!("::{}", node.server.authority());
+    let flags = ["--noproxy", "*", "--connect-to", &to, "--location", "-w", " %{scheme}", link.trim()];
+    assert_eq!(curl(&authority.path("root.pem"), &flags).unwrap().to_lowercase(), "draft https");
+}

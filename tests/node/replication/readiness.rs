@@ -113,7 +113,7 @@ fn a_node_is_not_ready_before_a_member_has_admitted_it() {
 
 #[test]
 fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
-    let node = Node::start(&["--no-bootstrap", "--host", "www.example.org=site"]);
+    let node = Node::start(&["--no-bootstrap"]).serving("www.example.org", "site");
     assert_eq!(node.put("/site/index.html", b"home").status, 201);
     let check = |status: u16| {
         for host in ["localhost", "www.example.org", "unknown.example"] {

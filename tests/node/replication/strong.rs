@@ -177,8 +177,9 @@ fn a_minority_answers_503_but_stale_and_public_reads_loose_blobs_and_eventual_bu
 fn in_a_minority_the_s3_api_answers_503_and_a_site_stays_up() {
     let mut network = open_voters();
     succeed(&network.nodes[0], "PUT", "/app/index.html", b"welcome");
+    network.nodes[0].apply_site("app", "domains = ['www.example.org']\nfiles = 'bucket'");
     network.nodes.iter_mut().for_each(|node| node.server.kill());
-    network.nodes[0].restart_with(&["--no-bootstrap", "--host", "www.example.org=app"]);
+    network.nodes[0].restart_with(&["--no-bootstrap"]);
     let node = &network.nodes[0];
     eventually("it misses the others", || alive(node) == 1);
     let requests = [

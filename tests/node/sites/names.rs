@@ -22,7 +22,7 @@ fn a_preview_has_its_own_name_and_leaves_the_live_release_alone() {
 
 #[test]
 fn the_link_of_a_preview_never_shows_a_live_site() {
-    let node = Node::locked_with(&["--origin", "shop.example.org=http://127.0.0.1:9"]);
+    let node = Node::locked().caching("shop.example.org", "http://127.0.0.1:9");
     Folder::with(&[("index.html", "live")]).publish(&node, &[]).expect(0);
     let draft = Folder::with(&[("index.html", "draft")]);
     let preview = |name, domain| admin(&node, &["publish", draft.path(), "site", "--preview", name, "--domain", domain]);
@@ -40,12 +40,30 @@ fn the_link_of_a_preview_never_shows_a_live_site() {
 }
 
 #[test]
-fn an_https_link_of_a_preview_comes_with_what_it_needs() {
+fn the_link_of_a_preview_has_the_scheme_of_the_public_url() {
     let node = Node::locked_with(&["--public-url", "https://cdn.example.net"]);
     let draft = Folder::with(&[("index.html", "draft")]);
     let printed = admin(&node, &["publish", draft.path(), "site", "--preview", "pr-7", "--domain", "*.try.example.org"]).expect(0);
     assert_eq!(printed.text().trim(), "https://pr-7.try.example.org/");
     assert!(printed.said.contains("wildcard certificate"), "{}", printed.said);
+}
+
+#[test]
+fn a_key_for_previews_cannot_read_or_replace_the_live_release() {
+    let node = Node::locked();
+    Folder::with(&[("index.html", "live")]).publish(&node, &["--domain", "*.try.example.org"]).expect(0);
+    let issued = admin(&node, &["key", "create", "reviews", "--previews", "site", "--json"]).expect(0).json();
+    let key = format!("{}:{}", issued["id"].as_str().unwrap(), issued["secret"].as_str().unwrap());
+    let draft = Folder::with(&[("index.html", "draft")]);
+    let publish = |flags: &[&str]| run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &[&["publish", draft.path(), "site"], flags].concat());
+    publish(&["--preview", "pr-7"]).expect(0);
+    assert!(publish(&[]).expect(1).said.contains("does not have the read right"));
+    assert_eq!(["GET", "PUT", "DELETE"].map(|method| node.ask(&key, method, "/site/-/head").status), [403; 3]);
+    assert_eq!([NAME, "pr-7.try.example.org"].map(|host| node.get_with("/", &[("host", host)]).text()), ["live", "draft"]);
+
+    draft.publish(&node, &["--forget"]).expect(0);
+    assert_eq!(node.get_with("/", &[("host", "pr-7.try.example.org")]).status, 404);
+    assert!(!admin(&node, &["bucket", "ls", "-r", "site"]).expect(0).text().contains("-/previews/files/"));
 }
 
 #[test]
@@ -61,7 +79,7 @@ fn a_name_reaches_a_node_that_joins_later_and_can_be_removed() {
 #[test]
 fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
     let (node, folder) = (
-        Node::locked_with(&["--host", "api.example.org", "--origin", "shop.example.net=http://127.0.0.1:9"]),
+        Node::locked_with(&["--host", "api.example.org"]).caching("shop.example.net", "http://127.0.0.1:9"),
         Folder::with(&[("index.html", "live")]),
     );
     folder.publish(&node, &[]).expect(0);
@@ -70,7 +88,7 @@ fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
         ("api.example.org", "own API"),
         ("*.example.org", "own API"),
         ("127.1", "own API"),
-        ("shop.example.net", "an origin"),
+        ("shop.example.net", "belongs to the site shop"),
         ("a b.org", "host name"),
     ] {
         let said = admin(&node, &["publish", folder.path(), "other", "--domain", name]).said;
@@ -78,14 +96,14 @@ fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
     }
     let key = node.issue(&["read,write,delete:site", "read,write,delete:other"]);
     run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &["publish", folder.path(), "site"]).expect(0);
-    for path in ["/-/buckets/site?site=true&domain=b.example.org", "/-/buckets/other?site=true"] {
+    for path in ["/-/sites/site?domain=b.example.org", "/-/sites/site?proxy=http://10.0.0.5", "/-/sites/other"] {
         assert_eq!(node.ask(&key, "PATCH", path).status, 403, "{path}");
     }
 }
 
 #[test]
 fn a_load_balancer_reaches_the_readiness_check_under_names_that_could_be_buckets() {
-    let node = Node::start(&["--no-bootstrap", "--host", "blog.localhost=blog", "--origin", "shop.localhost=http://127.0.0.1:9"]);
+    let node = Node::alone().serving("blog.localhost", "blog").caching("shop.localhost", "http://127.0.0.1:9");
     eventually("it is ready", || node.get("/readyz").status == 200);
     assert_eq!(["blog.localhost", "shop.localhost"].map(|name| node.get_with("/readyz", &[("host", name)]).status), [200; 2]);
 }
@@ -93,12 +111,11 @@ fn a_load_balancer_reaches_the_readiness_check_under_names_that_could_be_buckets
 #[test]
 fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
     let flags = ["--host", "api.example.org", "--public-url", "https://public.example.org"];
-    let (with_site, with_origin) =
-        (Node::locked_with(&flags), Node::locked_with(&[&flags[..], &["--origin", "shop.example.net=http://127.0.0.1:9"]].concat()));
+    let (with_site, with_origin) = (Node::locked_with(&flags), Node::locked_with(&flags).caching("shop.example.net", "http://127.0.0.1:9"));
     let ask = |node: &Node, host: &str, path: &str| node.ask_with(ROOT, "GET", path, &[("host", host)], None);
     assert_eq!(ask(&with_site, "files.example.org", "/").status, 200);
     with_site.write("/site/a", b"a");
-    let path = "/-/buckets/site?site=true&domain=www.example.org";
+    let path = "/-/sites/site?domain=www.example.org";
     let refusal = with_site.ask_with(ROOT, "PATCH", path, &[("host", "files.example.org")], Some(b"")).problem(409);
     assert!(refusal.contains("--host files.example.org"), "{refusal}");
     assert_eq!(with_site.as_admin("PATCH", path).status, 200);
@@ -118,7 +135,7 @@ fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
 
 #[test]
 fn a_host_with_a_bad_port_is_refused() {
-    for node in [Node::locked(), Node::locked_with(&["--host", "www.example.org=site"]), Node::alone()] {
+    for node in [Node::locked(), Node::locked().serving("www.example.org", "site"), Node::alone()] {
         for host in ["www.example.org:99999", "www.example.org:x", "www.example.org:+80", "localhost:-1", "[::1]x", "a@localhost", ""] {
             for path in ["/", "/healthz", "/?x-id=ListBuckets"] {
                 let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gossip_cdn_cluster::{Node, ROOT, eventually};
+use gossip_cdn_cluster::{Node, ROOT, alive, eventually};
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
 
@@ -114,4 +114,22 @@ fn a_page_finds_its_files_at_every_node_while_two_publishers_compete() {
     });
     let head = admin(&nodes[0], &["releases", "site", "--json"]).expect(0).json();
     assert_eq!((&head["serial"], head["releases"].as_array().unwrap().len()), (&15.into(), 11));
+}
+
+#[test]
+fn a_node_that_is_cut_off_serves_every_page_although_it_keeps_only_some_copies() {
+    let mut nodes = vec![Node::locked()];
+    nodes.extend([(); 4].map(|()| nodes[0].add_member(&[])));
+    eventually("all nodes are ready", || nodes.iter().all(|node| alive(node) == 5 && node.get("/readyz").status == 200));
+    let folder = build(1);
+    let page = |number: usize| format!("page {number} ").repeat(number * number * 20);
+    (1..=30).for_each(|number| folder.write(&format!("{number}.html"), &page(number)));
+    folder.publish(&nodes[0], &[]).expect(0);
+    let (alone, others) = nodes.split_last_mut().unwrap();
+    others.iter_mut().for_each(|node| node.server.kill());
+    assert!(alone.placement("kept").as_u64() < Some(30));
+    assert!((1..=30).all(|number| visit(alone, &format!("/{number}")).text() == page(number)));
+    alone.server.kill();
+    alone.restart();
+    assert!((1..=30).all(|number| visit(alone, &format!("/{number}")).text() == page(number)));
 }

@@ -1,6 +1,6 @@
 //! Tests that releases and plain buckets follow the same rules for paths and headers.
 
-use gossip_cdn_cluster::Node;
+use gossip_cdn_cluster::{Node, send};
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
 
@@ -52,7 +52,7 @@ fn a_release_follows_its_rules_and_does_not_show_them() {
 
 #[test]
 fn a_plain_bucket_follows_the_same_rules_once_it_is_public() {
-    let (node, folder) = (Node::locked_with(&["--host", &format!("{NAME}=site")]), application());
+    let (node, folder) = (Node::locked().serving(NAME, "site"), application());
     admin(&node, &["put", folder.path(), "--to", "site"]).expect(0);
     assert_eq!(["/", "/about", "/old/a", "/app/a"].map(|path| visit(&node, path).status), [401; 4]);
     assert!(admin(&node, &["put", folder.path(), "--to", "site", "--public"]).expect(0).text().contains(NAME));
@@ -71,20 +71,18 @@ fn assert_closed(node: &Node) {
 }
 
 #[test]
-fn a_password_rule_is_refused_by_publish_and_by_the_node() {
-    let node = Node::locked();
-    let folder = Folder::with(&[("index.html", "for the team"), ("_headers", PASSWORD_RULE)]);
-    let said = folder.publish(&node, &[]).expect(1).said;
-    assert!(said.contains("_headers:2: Basic-Auth") && !said.contains("hunter2"), "{said}");
-
+fn a_password_that_was_not_hashed_by_publish_closes_the_site() {
+    let mut node = Node::locked();
+    let folder = Folder::with(&[("index.html", "for the team")]);
     // Another publisher may write any index.
-    folder.write("_headers", "");
     folder.publish(&node, &[]).expect(0);
     let upload = node.read("/site/-/head").json()["releases"][0]["upload"].as_str().unwrap().to_owned();
     let path = format!("/site/-/files/{upload}.json");
     let mut index = node.read(&path).json();
     index["rules"][1] = PASSWORD_RULE.into();
     assert_eq!(node.write(&path, index.to_string().as_bytes()).status, 200);
+    node.server.terminate();
+    node.restart();
     assert_closed(&node);
 }
 
@@ -92,17 +90,19 @@ fn a_password_rule_is_refused_by_publish_and_by_the_node() {
 fn a_password_rule_is_not_published_from_another_folder_or_behind_other_line_ends() {
     let node = Node::locked();
     let hidden = format!("# comment\r{}", PASSWORD_RULE.replace('\n', "\r"));
-    for file in [("dist/_headers", PASSWORD_RULE), ("_Headers", PASSWORD_RULE), ("_headers", &hidden)] {
+    for file in [("dist/_headers", PASSWORD_RULE), ("_Headers", PASSWORD_RULE), ("_headers", &hidden.replace("basic-auth", "basic_auth"))] {
         let said = Folder::with(&[("index.html", "for the team"), file]).publish(&node, &[]).expect(1).said;
         assert!(said.contains("password") && !said.contains("hunter2"), "{said}");
     }
+    Folder::with(&[("index.html", "for the team"), ("_headers", &hidden)]).publish(&node, &[]).expect(0);
+    assert_eq!(visit(&node, "/").status, 401);
     Folder::with(&[("index.html", "for all"), ("dist/netlify.toml", "")]).publish(&node, &[]).expect(0);
     assert_eq!(visit(&node, "/dist/netlify.toml").status, 404);
 }
 
 #[test]
 fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
-    let node = Node::locked_with(&["--host", &format!("{NAME}=site")]);
+    let node = Node::locked().serving(NAME, "site");
     admin(&node, &["put", Folder::with(&[("index.html", "for the team")]).path(), "--to", "site", "--public"]).expect(0);
     for (file, rule) in [("/site/_headers", PASSWORD_RULE), ("/site/_redirects", "/* /:splat 200! Role=admin")] {
         node.write(file, rule.as_bytes());
@@ -113,22 +113,47 @@ fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
 }
 
 #[test]
-fn the_rules_in_netlify_toml_are_not_ignored_in_silence() {
+fn the_rules_in_netlify_toml_come_after_those_in_the_folder_and_a_wrong_one_is_named() {
     let node = Node::locked();
-    let project = Folder::with(&[("dist/index.html", "page"), ("netlify.toml", "[build]\npublish = 'dist'")]);
+    let settings = r#"[build]
+        publish = "dist"
+        [[redirects]]
+        from = "/old"
+        to = "/second"
+        [[redirects]]
+        from = "/store"
+        to = "/items/:id"
+        status = 302
+        query = { id = ":id" }
+        [[redirects]]
+        from = "/*"
+        to = "/index.html"
+        status = 200
+        [[headers]]
+        for = "/*"
+        values.Link = """
+            </a.css>; rel=preload,
+            </b.css>; rel=preload"""
+        [[headers]]
+        for = "/team/*"
+        values.Basic-Auth = "team:hunter2""#;
+    let project = Folder::with(&[("dist/index.html", "page"), ("dist/_redirects", "/old /first"), ("netlify.toml", settings)]);
     let dist = format!("{}/dist", project.path());
     let publish = || admin(&node, &["publish", &dist, "site", "--domain", NAME]);
-    assert!(!publish().expect(0).said.contains("netlify.toml"));
-    project.write("netlify.toml", "[[redirects]]\nfrom = '/basic-auth'\nto = '/'");
-    assert!(publish().expect(0).said.contains("netlify.toml are not applied"));
-    for settings in [
-        "[[headers]]\nfor = '/*'\n[headers.values]\nBasic-Auth = 'team:hunter2'",
-        "[[redirects]]\nfrom = '/*'\nconditions = { Role = ['admin'] }",
-        "Basic-Auth: hunter2",
+    publish().expect(0);
+    assert_eq!(["/old", "/store?id=7"].map(|path| visit(&node, path).header("location").to_owned()), ["/first", "/items/7"]);
+    assert_eq!(visit(&node, "/deep/link").header("link"), "</a.css>; rel=preload, </b.css>; rel=preload");
+    assert_eq!(visit(&node, "/team/").status, 401);
+    for (settings, why) in [
+        ("\n[[redirects]]\nfrom = '/*'\nconditions = { Role = ['admin'] }", "netlify.toml:2: roles need"),
+        ("\n[[edge_functions]]\npath = '/*'\nfunction = 'login'", "netlify.toml:2: this needs Netlify's functions"),
+        ("\n[[redirects]]\nfrom = '/a'\ntoo = '/b'", "netlify.toml:2: a redirect has"),
+        ("[[context.production.headers]]\nfor = '/*'\nvalues.Basic-Auth = 'team:hunter2'", "restricts access"),
+        ("Basic-Auth: hunter2", "netlify.toml:1: "),
     ] {
         project.write("netlify.toml", settings);
         let said = publish().expect(1).said;
-        assert!(said.contains("netlify.toml") && !said.contains("hunter2"), "{said}");
+        assert!(said.contains(why) && !said.contains("hunter2"), "{said}");
     }
     project.write("netlify.toml", "");
     project.write("dist/netlify.toml", "[build.environment]\nTOKEN = 'secret'");
@@ -144,4 +169,13 @@ fn put_deletes_only_the_visible_files_of_its_folder_that_are_gone() {
     let said = admin(&node, &["put", Folder::with(&[("new", "")]).path(), "--to", "site/a", "--delete"]).expect(0).said;
     assert!(said.contains("1 uploaded, 0 unchanged, 1 deleted"), "{said}");
     assert_eq!(["a/gone", "a/.kept", "ab", "a/new"].map(|key| node.read(&format!("/site/{key}")).status == 200), [false, true, true, true]);
+}
+
+#[test]
+fn a_file_that_is_compressed_already_gets_its_coding_and_a_fallback_page_does_not() {
+    let node = Node::locked();
+    let rules = [("_headers", "/*.br\n  Content-Encoding: br"), ("_redirects", "/* /index.html 200")];
+    Folder::with(&[&[("index.html", "shell"), ("a.js.br", "bytes")][..], &rules].concat()).publish(&node, &[]).expect(0);
+    let coding = |path| send("HEAD", &node.url(path), &[("host", NAME)], None).header("content-encoding").to_owned();
+    assert_eq!(["/a.js.br", "/missing.br"].map(coding), ["br", ""]);
 }

@@ -16,7 +16,7 @@ const FILES: [(&str, &str); 3] = [
 
 #[test]
 fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own_name() {
-    let node = Node::start(&["--no-bootstrap", "--host", "site.localhost=site"]);
+    let node = Node::alone().serving("site.localhost", "site");
     let browser = Browser::at(&node.url("/#/buckets"));
     browser.says("main", "No buckets yet");
     for (key, text) in FILES {

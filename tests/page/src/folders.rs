@@ -144,7 +144,7 @@ fn a_file_with_concurrent_versions_is_not_moved() {
 fn the_files_of_a_site_cannot_be_changed() {
     let node = Node::alone();
     node.put("/app/-/files/a.txt", b"x");
-    assert_eq!(send("PATCH", &node.url("/-/buckets/app?site=true"), &[], None).status, 200);
+    assert_eq!(send("PATCH", &node.url("/-/sites/app"), &[], None).status, 200);
     let browser = Browser::at(&node.url("/#/buckets/app/"));
     browser.select("-/");
     browser.says(".warning", "gossip-cdn publish FOLDER app");

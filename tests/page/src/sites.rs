@@ -1,6 +1,6 @@
 //! Tests the view of sites: their traffic, and purging a cache.
 
-use gossip_cdn_cluster::{Node, send};
+use gossip_cdn_cluster::{Node, send, site_in_front_of};
 
 use crate::browser::Browser;
 
@@ -8,7 +8,8 @@ use crate::browser::Browser;
 fn the_hit_rate_of_a_cache_is_shown_and_a_purge_empties_it() {
     let origin = Node::alone();
     origin.put_with("/shop/a.txt", &[("cache-control", "public, max-age=3600")], b"old");
-    let node = Node::start(&["--no-bootstrap", "--mirror", &format!("shop.localhost={}", origin.server.url)]);
+    let node = Node::alone();
+    node.apply_site("shop", &format!("preset = 'mirror'\n{}", site_in_front_of("shop.localhost", &origin.server.url)));
     let visit = || send("GET", &node.url("/shop/a.txt"), &[("host", "shop.localhost")], None).text();
     assert_eq!([visit(), visit(), visit()], ["old"; 3]);
     origin.put("/shop/a.txt", b"new");

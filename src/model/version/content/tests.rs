@@ -7,7 +7,8 @@ use crate::admission::Seal;
 use crate::bucket::access::{Policy, PublicAccessBlock};
 use crate::bucket::cors::{CorsRule, CorsRules};
 use crate::bucket::lifecycle::{Lifecycle, Rule};
-use crate::bucket::{BucketConfig, Incarnation, SiteSettings};
+use crate::bucket::site::SiteSettings;
+use crate::bucket::{BucketConfig, Incarnation};
 use crate::ids::NodeId;
 use crate::item::ItemHasher;
 use crate::object::archive::{ArchiveLink, Versioning};
@@ -68,7 +69,7 @@ fn bucket() -> BucketSettings {
         policy: Some(Policy { text: "{}".into(), read: texts(), list: texts(), list_exactly: texts() }),
         public_access_block: Some(PublicAccessBlock { block_acls: true, ignore_acls: true, block_policy: true, ignore_policy: true }),
         cors: Some(CorsRules(vec![cors])),
-        site: Some(SiteSettings { domains: ["example.org".to_owned()].into() }),
+        site: Some(SiteSettings { domains: vec!["example.org".to_owned()], ..SiteSettings::default() }),
         max_bytes: Some(1),
         max_objects: Some(1),
         is_eventual: true,

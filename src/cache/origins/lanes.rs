@@ -1,0 +1,139 @@
+//! Limits how many requests wait for the headers of an origin's responses, and shares the limits out by address.
+//!
+//! 1. A request first waits for its *turn*. The requests of one address get their turns in their order.
+//! 2. One that the origin has left waiting for [`SLOW`] moves to a larger limit. So long polls hold up nobody.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use gossip_cdn_server::pool::{Client, Permit, Pool};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::status::CacheError;
+
+/// The capacity for the requests that have their turn, in each lane. A lone address gets 288 of it.
+const RUNNING: usize = 512;
+/// The capacity for all requests, whether they wait for their turn, have it, or are slow.
+const ADMITTED: usize = 16_384;
+/// After this time a request counts as slow. A guess: few pages take longer.
+const SLOW: Duration = Duration::from_secs(2);
+/// The capacity for slow requests.
+const MAX_SLOW: usize = 4096;
+
+/// Requests without a body have two separate limits, so that private pages cannot hold up the cache's own fetches.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Lane {
+    /// The response is expected to be stored.
+    Caching,
+    /// It is expected to be for one client.
+    Passing,
+}
+
+/// The limits of one origin.
+#[derive(Debug)]
+pub(crate) struct Lanes {
+    admitted: Pool,
+    queues: [Queue; 2],
+    slow: Pool,
+}
+
+#[derive(Debug)]
+struct Queue {
+    running: Pool,
+    freed: Notify,
+    /// Only the first waiting request of each client looks for room. The others wait for its lock.
+    lines: Mutex<BTreeMap<Client, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+/// A request's place among the running ones.
+struct Turn<'a> {
+    queue: &'a Queue,
+    permit: Option<Permit>,
+}
+
+impl Lanes {
+    pub(super) fn new() -> Self {
+        let queue = || Queue { running: Pool::new(RUNNING), freed: Notify::new(), lines: Mutex::default() };
+        Self { admitted: Pool::new(ADMITTED), queues: [queue(), queue()], slow: Pool::new(MAX_SLOW) }
+    }
+
+    /// Runs a request when it is its turn.
+    pub(crate) async fn run<T>(
+        &self,
+        lane: Lane,
+        client: Client,
+        request: impl Future<Output = Result<T, CacheError>>,
+    ) -> Result<T, CacheError> {
+        let _admitted = self.admitted.take(client, 1).ok_or(CacheError::Busy)?;
+        let turn = self.queues[lane as usize].turn(client).await;
+        let mut request = pin!(request);
+        if let Ok(response) = timeout(SLOW, &mut request).await {
+            return response;
+        }
+        let slow = self.slow.take(client, 1);
+        let _turn = slow.is_none().then_some(turn);
+        request.await
+    }
+}
+
+impl Queue {
+    async fn turn(&self, client: Client) -> Turn<'_> {
+        let line = self.line(client);
+        let _first = line.lock().await;
+        loop {
+            let freed = self.freed.notified();
+            if let Some(permit) = self.running.take(client, 1) {
+                return Turn { queue: self, permit: Some(permit) };
+            }
+            freed.await;
+        }
+    }
+
+    fn line(&self, client: Client) -> Arc<tokio::sync::Mutex<()>> {
+        let mut lines = self.lines.lock();
+        lines.get(&client).and_then(Weak::upgrade).unwrap_or_else(|| {
+            lines.retain(|_, line| line.strong_count() > 0);
+            let line = Arc::default();
+            lines.insert(client, Arc::downgrade(&line));
+            line
+        })
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.permit.take();
+        self.queue.freed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::FutureExt as _;
+    use futures_util::future::{join_all, pending};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_address_gets_a_bounded_share_and_its_slow_requests_make_way() {
+        let (lanes, begun) = (Lanes::new(), Cell::new(0));
+        let [greedy, other] = [1, 2].map(|host| Client::at([192, 0, 2, host].into()));
+        let hang = async || {
+            begun.set(begun.get() + 1);
+            pending::<Result<(), CacheError>>().await
+        };
+        let mut polls = Box::pin(join_all((0..1000).map(|_| lanes.run(Lane::Caching, greedy, hang()))));
+        assert!(timeout(SLOW / 2, &mut polls).await.is_err());
+        assert_eq!(begun.get(), 288);
+        let quick = |lane, client| lanes.run(lane, client, async { Ok(()) }).now_or_never().is_some();
+        assert_eq!([quick(Lane::Caching, greedy), quick(Lane::Passing, greedy), quick(Lane::Caching, other)], [false, true, true]);
+        assert!(timeout(SLOW * 4, &mut polls).await.is_err());
+        assert!(begun.get() == 1000 && quick(Lane::Caching, greedy));
+    }
+}

@@ -1,0 +1,153 @@
+//! A site: host names, the sources behind them, and rules (proposal 0059).
+//!
+//! It is part of the settings of the bucket of its name, so every node has it, and changes of it are ordered. A site
+//! file has the same fields in TOML. Patterns, durations and addresses stay as the operator has written them; a node
+//! checks them before it stores a site, and again before it serves one.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::json::is_default;
+
+/// The record of a site.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SiteSettings {
+    /// Its host names at all nodes of the owner. `*.example.org` stands for the names of its previews.
+    pub domains: Vec<String>,
+    /// Further host names, which redirect to the first of `domains`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub redirect_from: Vec<String>,
+    /// What answers the requests that no rule sends to an origin.
+    #[serde(skip_serializing_if = "is_default")]
+    pub files: FileSource,
+    /// The shipped rules that come before `rules`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub preset: Option<Preset>,
+    /// Further request headers that do not identify a visitor.
+    #[serde(skip_serializing_if = "is_default")]
+    pub anonymous_headers: Vec<String>,
+    /// The web servers behind it, by the names that rules use.
+    #[serde(skip_serializing_if = "is_default")]
+    pub origins: BTreeMap<String, OriginSettings>,
+    /// All rules that match a request apply. A later one overrides single settings of an earlier one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rules: Vec<SiteRule>,
+}
+
+/// How a site serves its bucket.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FileSource {
+    /// By its releases, to everybody.
+    #[default]
+    Releases,
+    /// As it is, to those who may read its objects.
+    Bucket,
+}
+
+/// Shipped settings for a kind of origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Preset {
+    /// WordPress.
+    WordPress,
+    /// A server that has only public files, and does not know the site's name.
+    Mirror,
+}
+
+/// A web server behind a site, with its backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct OriginSettings {
+    /// Base URLs. The first healthy one gets the requests.
+    pub urls: Vec<String>,
+    /// How long it may stay silent, before its response or within it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub timeout: Option<String>,
+    /// What it gets in `Host`, in place of the public name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub host: Option<String>,
+    /// The name that it gets in TLS, in place of the one in `Host`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sni: Option<String>,
+    /// The certificates of the only authorities to trust for it, in PEM.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ca: Option<String>,
+    /// The zone whose nodes fetch for the others.
+    #[serde(skip_serializing_if = "is_default")]
+    pub shield: Option<String>,
+}
+
+/// What applies to the requests for some paths.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SiteRule {
+    /// The pattern of the paths.
+    pub path: String,
+    /// Limits the rule to one of the site's domains.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub host: Option<String>,
+    /// The name of the origin that answers, or `files`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub origin: Option<String>,
+    /// The path or the URL to redirect to.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub redirect: Option<String>,
+    /// The status of that redirect.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub status: Option<u16>,
+    /// For how long a response is fresh if the origin does not say.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lifetime: Option<String>,
+    /// For how long after its lifetime a response covers an outage, if the origin does not say.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stale: Option<String>,
+    /// Whether the requests go past the cache.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bypass: Option<bool>,
+    /// The patterns of the cookies with which a request goes past the cache. All others are removed from shared requests.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub private_cookies: Option<Vec<String>>,
+    /// The patterns of the query parameters that are removed from shared requests.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ignore_query: Option<Vec<String>>,
+    /// The only ranges of addresses that get an answer.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow: Option<Vec<String>>,
+    /// The logins of which a visitor needs one, as `USER:HASH`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub password: Option<Vec<String>>,
+    /// The most requests of one address, such as `10/s`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rate: Option<String>,
+    /// The headers to set in requests to the origin. An empty value removes one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub request_headers: BTreeMap<String, String>,
+    /// The same for responses.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub response_headers: BTreeMap<String, String>,
+}
+
+impl SiteSettings {
+    /// The name of the origin of a site that [`Self::in_front_of`] has made.
+    const ONLY_ORIGIN: &str = "app";
+
+    /// A site that sends all requests to the first healthy one of these servers.
+    pub fn in_front_of(urls: Vec<String>) -> Self {
+        let origin = OriginSettings { urls, ..OriginSettings::default() };
+        let rule = SiteRule { path: "/*".to_owned(), origin: Some(Self::ONLY_ORIGIN.to_owned()), ..SiteRule::default() };
+        Self { origins: [(Self::ONLY_ORIGIN.to_owned(), origin)].into(), rules: vec![rule], ..Self::default() }
+    }
+
+    /// All its host names.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.domains.iter().chain(&self.redirect_from)
+    }
+
+    /// The first domain that is not for previews.
+    pub fn main_domain(&self) -> Option<&str> {
+        self.domains.iter().map(String::as_str).find(|name| !name.starts_with('*'))
+    }
+}

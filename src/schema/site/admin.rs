@@ -1,0 +1,43 @@
+//! The bodies of the requests that change and explain sites.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// How far a change of a site, or a release, has spread.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct RolloutResponse {
+    /// How many nodes serve it, including this one.
+    pub confirmed: usize,
+    /// The addresses of the live nodes that do not serve it yet.
+    pub pending: Vec<String>,
+    /// The addresses of the nodes that are down. They follow when they are back.
+    pub absent: Vec<String>,
+    /// The host names whose first page does not show the release, because a rule of the site answers it.
+    pub hidden: Vec<String>,
+}
+
+/// A visitor's request that is to be explained.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExplainRequest {
+    /// The URL, as visitors request it.
+    pub url: String,
+    /// The headers of the request, each as `Name: value`.
+    #[serde(default)]
+    pub headers: Vec<String>,
+}
+
+/// What a node would do with a `GET`.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ExplainResponse {
+    /// The site that has the host name.
+    pub site: String,
+    /// The rules that match, in their order, each with its settings.
+    pub rules: Vec<String>,
+    /// The restrictions that a visitor has to meet.
+    pub access: Vec<String>,
+    /// What answers the request.
+    pub source: String,
+    /// For an origin: how the request is sent, what the origin has answered now, and why that is or is not stored.
+    pub caching: Vec<String>,
+}

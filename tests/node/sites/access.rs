@@ -1,0 +1,107 @@
+//! Tests passwords, lists of addresses and rates.
+
+use base64::Engine as _;
+use gossip_cdn_cluster::{Answer, Node, Start, eventually};
+
+use super::folder::{Folder, NAME, admin, visit, visit_with};
+use crate::cache::origin::Origin;
+
+const PREVIEW: &str = "pr-7.try.example.org";
+
+fn with_login(node: &Node, host: &str, path: &str, login: &str) -> Answer {
+    node.get_with(path, &[("host", host), ("authorization", &format!("Basic {}", base64::prelude::BASE64_STANDARD.encode(login)))])
+}
+
+/// A node that believes the address in `X-Forwarded-For`.
+fn behind_proxy() -> Node {
+    Node::locked_with(&["--trusted-proxy", "127.0.0.1"])
+}
+
+fn from(node: &Node, address: &str, path: &str) -> Answer {
+    visit_with(node, path, &[("x-forwarded-for", address)])
+}
+
+#[test]
+fn a_password_protects_an_origin_which_never_gets_it() {
+    let origin = Origin::start(|_, wire| wire.respond(200, "cache-control: public, max-age=600, s-maxage=900", "page"));
+    let node = Node::locked();
+    node.apply_site("www", &(origin.site() + "[[rules]]\npath = '/team/*'\npassword = ['ada:first', 'bob:second']"));
+    let answer = with_login(&node, NAME, "/team/", "bob:second");
+    assert_eq!((answer.status, answer.header("cache-control")), (200, "private, max-age=600"));
+    assert_eq!(origin.seen()[0].header("authorization"), "");
+    assert!(visit(&node, "/team/").header("www-authenticate").starts_with("Basic"), "the stored page is protected too");
+    assert_eq!(["ada:second", "eve:first", "ada:"].map(|login| with_login(&node, NAME, "/team/", login).status), [401; 3]);
+    assert_eq!(visit(&node, "/teams").status, 200);
+    assert!(!admin(&node, &["site", "show", "www"]).expect(0).text().contains("second"));
+}
+
+#[test]
+fn guessing_is_throttled_for_its_own_address_only() {
+    let node = behind_proxy();
+    Folder::with(&[("index.html", "page"), ("_headers", "/*\n  Basic-Auth: team:right")]).publish(&node, &[]).expect(0);
+    let attempt = |address: &str, password: &str| {
+        let login = format!("Basic {}", base64::prelude::BASE64_STANDARD.encode(format!("team:{password}")));
+        visit_with(&node, "/", &[("x-forwarded-for", address), ("authorization", &login)]).status
+    };
+    assert_eq!(attempt("192.0.2.1", "right"), 200);
+    assert!((0..100).any(|guess| attempt("192.0.2.2", &guess.to_string()) == 429));
+    assert_eq!(["192.0.2.1", "192.0.2.3"].map(|address| attempt(address, "right")), [200; 2]);
+}
+
+#[test]
+fn lists_of_addresses_add_up_and_a_rate_slows_only_its_own_address() {
+    let node = behind_proxy();
+    let rules = "[[rules]]\npath = '/office/*'\nallow = ['198.51.100.0/24']\n[[rules]]\npath = '/office/pay*'\nallow = ['198.51.100.7', '::/0']\n\
+                 [[rules]]\npath = '/search*'\nrate = '3/h'";
+    node.apply_site("site", &format!("domains = ['{NAME}']\n{rules}"));
+    let files = [("office/index.html", "office"), ("office/pay.html", "pay"), ("search.html", "search")];
+    Folder::with(&files).publish(&node, &[]).expect(0);
+    for (address, statuses) in [("198.51.100.7", [200, 200]), ("198.51.100.8", [200, 403]), ("2001:db8::1", [403, 403])] {
+        assert_eq!(["/office/", "/office/pay"].map(|path| from(&node, address, path).status), statuses, "{address}");
+    }
+    let allowed = from(&node, "198.51.100.7", "/office/");
+    assert!(allowed.header("cache-control").starts_with("private") && allowed.header("access-control-allow-origin").is_empty());
+    assert_eq!([(); 4].map(|()| from(&node, "192.0.2.1", "/search").status), [200, 200, 200, 429]);
+    assert!(!from(&node, "192.0.2.1", "/search").header("retry-after").is_empty());
+    assert_eq!(from(&node, "192.0.2.2", "/search").status, 200);
+}
+
+#[test]
+fn the_password_of_a_release_covers_its_previews_its_rollbacks_and_what_later_releases_carry_along() {
+    let node = Node::locked();
+    let files = [("index.html", "open"), ("team/index.html", "secret"), ("team/a.js", "secret"), ("_redirects", "/door /team/ 200")];
+    let folder = Folder::with(&files);
+    folder.publish(&node, &["--domain", "*.try.example.org"]).expect(0);
+    admin(&node, &["publish", folder.path(), "site", "--preview", "pr-7"]).expect(0);
+    folder.write("_headers", "/team/*\n  Basic-Auth: team:hunter2");
+    folder.publish(&node, &[]).expect(0);
+    let assert_closed = || {
+        for (host, path) in [NAME, PREVIEW].into_iter().flat_map(|host| ["/team/", "/team/a.js", "/door"].map(|path| (host, path))) {
+            assert_eq!(node.get_with(path, &[("host", host)]).status, 401, "{host}{path}");
+            assert_eq!(with_login(&node, host, path, "team:hunter2").text(), "secret", "{host}{path}");
+        }
+    };
+    assert_closed();
+    assert_eq!(visit(&node, "/").header("basic-auth"), "");
+    admin(&node, &["rollback", "site"]).expect(0);
+    assert_closed();
+    assert!(!node.read("/site/-/head").text().contains("hunter2"));
+
+    Folder::with(&[("index.html", "open")]).publish(&node, &[]).expect(0);
+    assert_eq!(visit(&node, "/team/a.js").status, 404);
+}
+
+#[test]
+fn a_restriction_that_could_not_hold_is_refused() {
+    let protected = "[[rules]]\npath = '/*'\npassword = ['a:b']";
+    assert!(Node::locked().put_site("site", &format!("files = 'bucket'\n{protected}")).problem(400).contains("publish releases"));
+    let exposed = Node::start_with(Start {
+        listen: "0.0.0.0:0".into(),
+        flags: vec!["--no-bootstrap".into(), "--advertise=http://127.0.0.1:9".into()],
+        ..Start::default()
+    });
+    for file in [protected, "origins.app.urls = ['http://10.0.0.5']"] {
+        eventually("it has its network", || exposed.put_site("site", file).status != 503);
+        assert!(exposed.put_site("site", file).problem(409).contains("root key"));
+    }
+}

@@ -1,0 +1,49 @@
+//! Tests sites that have both releases and origins.
+
+use gossip_cdn_cluster::{Node, send};
+
+use super::folder::{Folder, NAME, admin, visit};
+use crate::cache::origin::Origin;
+use crate::commands::cli::{at, run_with};
+
+fn api() -> Origin {
+    Origin::start(|seen, wire| {
+        wire.respond(200, "cache-control: no-store", format!("{} {} {}", seen.method, seen.header("host"), seen.path))
+    })
+}
+
+#[test]
+fn the_bare_domain_redirects_one_path_goes_to_an_origin_and_the_rest_to_a_release() {
+    let (origin, node) = (api(), Node::locked());
+    node.apply_site("site", &format!("redirect_from = ['example.org']\n{}", origin.site().replace("'/*'", "'/api/*'")));
+    Folder::with(&[("index.html", "page"), ("api/hidden", "file")]).publish(&node, &[]).expect(0);
+    assert_eq!(["/", "/api/hidden"].map(|path| visit(&node, path).text()), ["page".to_owned(), format!("GET {NAME} /api/hidden")]);
+    assert_eq!(["/api/a", "/a"].map(|path| send("POST", &node.url(path), &[("host", NAME)], Some(b"x")).status), [200, 405]);
+    let moved = node.get_with("/a?b", &[("host", "example.org:81")]);
+    assert_eq!((moved.status, moved.header("location")), (301, "http://www.example.org:81/a?b"));
+
+    node.apply_site("site", &origin.site());
+    assert!(Folder::with(&[("index.html", "new")]).publish(&node, &[]).expect(0).said.contains("does not show the release"));
+}
+
+#[test]
+fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
+    let (origin, node) = (api(), Node::locked());
+    let folder = Folder::with(&[("index.html", "page"), ("_headers", "/*\n  X-Frame-Options: DENY\n  Cache-Control: max-age=600")]);
+    folder.publish(&node, &[]).expect(0);
+    folder.write("_redirects", &format!("/api/* {}/v1/:splat 200", origin.url));
+    let key = node.issue(&["read,write,delete:site"]);
+    let publish = || run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &["publish", folder.path(), "site"]);
+    assert!(publish().expect(4).said.contains(&format!("gossip-cdn site allow-proxy site {}", origin.url)));
+    admin(&node, &["site", "allow-proxy", "site", &origin.url]).expect(0);
+    publish().expect(0);
+    let answer = send("POST", &node.url("/api/a%2Fb?c"), &[("host", NAME)], Some(b"x"));
+    assert_eq!(answer.text(), format!("POST {} /v1/a%2Fb?c", origin.url.trim_start_matches("http://")));
+    assert_eq!(["x-frame-options", "cache-control"].map(|name| answer.header(name)), ["DENY", "no-store"]);
+
+    let shown = admin(&node, &["site", "show", "site"]).expect(0).text().to_owned();
+    node.apply_site("site", &(shown + "[[rules]]\npath = '/v1/admin/*'\nallow = ['192.0.2.1']"));
+    assert_eq!(["/api/a", "/api/admin"].map(|path| visit(&node, path).status), [200, 403]);
+    node.apply_site("site", &format!("domains = ['{NAME}']"));
+    assert_eq!((visit(&node, "/api/a").status, origin.count()), (500, 2));
+}
