@@ -2,18 +2,17 @@
 
 import http.client
 import os
-import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from statistics import median
 
 from harness import peak_mib
+from hits import hits, many
 from mirrors import mirrors
 from purges import purges
 from rows import run
 from servers import ADMIN, NAME, Application, Connection, Files, Nginx, Nodes, OneNode, Varnish, get
+from troubles import greedy, hanging, moved, paused
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 CACHES = Nodes, Nginx, Varnish
@@ -130,25 +129,6 @@ def crash():
             print(f"  {kind.name}: {served() / 10:.1f} %")
 
 
-def hits():
-    """Hits a second at one port, medians of five alternating rounds (goals: 1.0 of Varnish, 0.65 of nginx)"""
-
-    def rate(cache, path):
-        said = subprocess.check_output(["wrk", "-t1", "-c64", "-d3s", "-H", f"Host: {NAME}", f"http://127.0.0.1:{cache.ports[0]}{path}"], text=True)
-        assert "Non-2xx" not in said and "errors" not in said, said
-        return float(re.search(r"Requests/sec:\s*(\S+)", said)[1])
-
-    with Files() as origin, ExitStack() as stack:
-        caches = [stack.enter_context(kind(origin)) for kind in CACHES]
-        for size in 1, 64:
-            (origin.root / str(size)).write_bytes(content := os.urandom(size * KIB))
-            assert all(get(cache.ports[0], f"/{size}").data == content for cache in caches)
-            rounds = [[rate(cache, f"/{size}") for cache in caches] for _ in range(5)]
-            for at, cache in enumerate(caches):
-                ratio = median(rates[0] / rates[at] for rates in rounds)
-                print(f"  {size} KiB, {cache.name}: {median(rates[at] for rates in rounds):.0f}; the nodes reach {ratio:.2f} of that")
-
-
 def million():
     """One node caches 1,000,000 URLs (goals: no records, 256 MiB of memory, a start within 2 s)"""
     with Files() as origin, OneNode(origin) as cache:
@@ -175,4 +155,4 @@ def scan():
         assert connection.ask("GET", link, ADMIN).data == content
 
 
-run(__doc__, collapse, private, ranges, replaced, purges, crash, hits, mirrors, million, scan)
+run(__doc__, collapse, private, ranges, replaced, purges, crash, hits, many, greedy, hanging, paused, moved, mirrors, million, scan)
