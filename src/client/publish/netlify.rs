@@ -116,7 +116,8 @@ impl Redirect {
 impl Headers {
     fn block(&self) -> String {
         let one_line = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
-        let lines = self.values.iter().map(|(name, value)| one_line(&format!("{name}: {}", text_of(value, ", "))));
+        let separator = |name: &str| if is_password_rule(name) { " " } else { ", " };
+        let lines = self.values.iter().map(|(name, value)| one_line(&format!("{name}: {}", text_of(value, separator(name)))));
         Vec::from_iter([word(&self.path)].into_iter().chain(lines)).join("\n")
     }
 }

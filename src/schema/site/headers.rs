@@ -70,6 +70,9 @@ impl HeaderRules {
         let removal = line.strip_prefix('!').map(|name| (name, None));
         let (name, value) = removal.or_else(|| line.split_once(':').map(|(name, value)| (name, Some(value.trim())))).unwrap_or_default();
         let name = name.trim().to_ascii_lowercase();
+        if ["http", "https"].contains(&name.as_str()) {
+            return Err("write the scheme of a URL in lowercase".to_owned());
+        }
         if SKIPPED.contains(&name.as_str()) {
             return Ok(Some(name));
         }

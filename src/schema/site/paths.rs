@@ -16,6 +16,9 @@ const STATIC: &[&str] = &[
     "mp3", "mp4", "oga", "ogg", "ogv", "opus", "otf", "png", "svg", "ttf", "wasm", "wav", "webm", "webp", "woff", "woff2",
 ];
 
+/// The extensions of programs that servers run even if the path goes on after their name (`PATH_INFO` in RFC 3875).
+const SCRIPTS: [&str; 6] = [".aspx/", ".cgi/", ".jsp/", ".php/", ".pl/", ".py/"];
+
 /// A pattern of paths. `*` and a segment such as `:name` match any text, and `/admin/*` also matches `/admin`.
 #[derive(Debug, Clone)]
 pub struct Glob(String);
@@ -25,15 +28,16 @@ pub struct Glob(String);
 pub struct Spellings {
     /// Decoded once, without empty segments and `.`.
     plain: String,
-    /// Decoded completely, with backslashes as slashes, and without what some server ignores at the end of a segment.
-    loose: String,
+    /// Decoded completely, with backslashes as slashes, and without what some server ignores. There are several if
+    /// the order of these steps matters.
+    loose: Vec<String>,
 }
 
 impl Glob {
     /// Any text is a pattern.
     pub fn new(text: &str) -> Self {
         let decoded = decode(text);
-        let is_placeholder = |segment: &str| segment.strip_prefix(':').is_some_and(|name| name.starts_with(char::is_alphabetic));
+        let is_placeholder = |segment: &str| segment.strip_prefix(':').is_some_and(|name| !name.is_empty());
         Self(join(decoded.split('/').map(|segment| if is_placeholder(segment) { "*" } else { segment })))
     }
 
@@ -44,7 +48,7 @@ impl Glob {
 
     /// Whether it matches any reading of a path.
     pub fn may_match(&self, path: &Spellings) -> bool {
-        self.matches_text(&path.plain) || self.matches_text(&path.loose)
+        self.matches_text(&path.plain) || path.loose.iter().any(|loose| self.matches_text(loose))
     }
 
     fn matches_text(&self, path: &str) -> bool {
@@ -57,27 +61,41 @@ impl Spellings {
     /// if it is encoded too often.
     pub fn of_request(path: &str) -> Option<Self> {
         let plain = decode(path);
-        let mut full = plain.clone();
-        for _ in 0..MAX_DECODINGS {
-            if full.contains('%') {
-                full = decode(&full);
-            }
-        }
+        let full = decode_completely(&plain);
         let leads_up = full.split(['/', '\\']).any(|segment| without_parameters(segment).trim() == "..");
-        let is_clear = path.starts_with('/') && !leads_up && (!full.contains('%') || decode(&full) == full);
-        is_clear.then(|| Self { plain: join(plain.split('/')), loose: loosely(&full) })
+        if !path.starts_with('/') || leads_up || full.contains('%') && decode(&full) != full {
+            return None;
+        }
+        let mut loose = vec![loosely(&full)];
+        if full.contains(';') {
+            // A parameter may be removed before a slash in it is decoded.
+            let early = |text: &str| loosely(&decode_completely(&fold(&join(text.split('/').map(without_parameters)))));
+            loose.extend([path, &plain].map(early));
+        }
+        let script = |path: &String| SCRIPTS.iter().filter_map(|end| path.get(..path.find(end)? + end.len() - 1)).min().map(str::to_owned);
+        loose.extend(Vec::from_iter(loose.iter().filter_map(script)));
+        Some(Self { plain: join(plain.split('/')), loose })
     }
 
     /// The spellings of all paths that lead to a file of a release.
     pub fn of_file(file: &str) -> Vec<Self> {
         let folder = file.strip_suffix("index.html").filter(|folder| is_folder(folder));
-        let names = [Some(file), file.strip_suffix(".html"), folder].into_iter().flatten().map(str::to_lowercase);
-        names.map(|name| Self { plain: join(name.split('/')), loose: loosely(&name) }).collect()
+        let names = [Some(file), file.strip_suffix(".html"), folder].into_iter().flatten().map(fold);
+        names.map(|name| Self { plain: join(name.split('/')), loose: vec![loosely(&name)] }).collect()
     }
 }
 
 fn decode(text: &str) -> String {
-    percent_decode_str(text).decode_utf8_lossy().to_lowercase()
+    fold(&percent_decode_str(text).decode_utf8_lossy())
+}
+
+fn decode_completely(text: &str) -> String {
+    (0..MAX_DECODINGS).fold(text.to_owned(), |text, _| if text.contains('%') { decode(&text) } else { text })
+}
+
+/// Lowercase, in which a letter does not depend on its place in a word.
+fn fold(text: &str) -> String {
+    if text.is_ascii() { text.to_ascii_lowercase() } else { text.to_lowercase().replace('ς', "σ") }
 }
 
 /// Java's servers end a segment at `;`, and others at a control character, or at a `?` or `#` that was decoded too early.
@@ -133,6 +151,11 @@ mod tests {
             ("/a/*/b*c", "/a/1/2/bc", true),
             ("/a*a", "/a", false),
             ("/:lang/team/*", "/de/team", true),
+            ("/:_lang/team/*", "/de/team", true),
+            ("/ΟΔΟΣ*", "/ΟΔΟΣΑ", true),
+            ("/a/b/*", "/a;%2Fx/b/c", true),
+            ("/a/b/*", "/a;\\x/b/c", true),
+            ("/login.php", "/login.php/more", true),
             ("/Über", "/%C3%BCber/", true),
         ] {
             assert_eq!(may_match(pattern, path), is_matched, "{pattern} {path}");

@@ -105,3 +105,13 @@ fn a_restriction_that_could_not_hold_is_refused() {
         assert!(exposed.put_site("site", file).problem(409).contains("root key"));
     }
 }
+
+#[test]
+fn logins_can_be_a_list_and_a_mistyped_path_above_them_is_refused() {
+    let node = Node::locked();
+    let project = "[[headers]]\nfor = '/*'\nvalues.Basic-Auth = ['a:1', 'b:2']";
+    Folder::with(&[("index.html", "page"), ("netlify.toml", project)]).publish(&node, &[]).expect(0);
+    assert_eq!(["a:1", "b:2", "a:1,"].map(|login| with_login(&node, NAME, "/", login).status), [200, 200, 401]);
+    let headers = format!("/a\n  A: b\nHTTPS://{NAME}/*\n  Basic-Auth: a:1");
+    assert!(Folder::with(&[("index.html", "page"), ("_headers", &headers)]).publish(&node, &[]).expect(1).said.contains("lowercase"));
+}
