@@ -22,6 +22,8 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
         refuse("Only a strong bucket can keep versions, and a bucket that has kept versions stays strong.")
     } else if after.has_releases() && !is_strong {
         refuse("Only a strong bucket can be a site with releases. The site of an eventual one needs files = \"bucket\".")
+    } else if after.has_releases() && (!after.public.is_empty() || after.policy.is_some()) {
+        refuse("The bucket of a site with releases cannot be public or have a policy, because its rules and passwords would not apply.")
     } else if after.lock.is_some() && !after.keeps_versions() {
         refuse("Object lock needs versioning to be enabled, and to stay so.")
     } else if default_days.zip(after.max_retention_days).is_some_and(|(default, longest)| default > u64::from(longest)) {

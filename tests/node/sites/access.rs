@@ -115,3 +115,13 @@ fn logins_can_be_a_list_and_a_mistyped_path_above_them_is_refused() {
     let headers = format!("/a\n  A: b\nHTTPS://{NAME}/*\n  Basic-Auth: a:1");
     assert!(Folder::with(&[("index.html", "page"), ("_headers", &headers)]).publish(&node, &[]).expect(1).said.contains("lowercase"));
 }
+
+#[test]
+fn the_bucket_of_a_site_with_releases_is_never_public() {
+    let node = Node::locked();
+    Folder::with(&[("index.html", "page")]).publish(&node, &[]).expect(0);
+    assert!(admin(&node, &["bucket", "public", "site"]).expect(4).said.contains("cannot be public"));
+    admin(&node, &["bucket", "make", "open"]).expect(0);
+    admin(&node, &["bucket", "public", "open"]).expect(0);
+    assert!(node.put_site("open", "domains = ['open.example.org']").problem(409).contains("cannot be public"));
+}
