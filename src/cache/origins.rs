@@ -59,6 +59,8 @@ pub struct Terms {
     pub lifetime: Option<u64>,
     /// The default of `stale-if-error`, in seconds.
     pub stale: Option<u64>,
+    /// A hash of the list of private cookies. A response that was fetched with one must not outlast a change of it.
+    pub private_cookies: Option<u64>,
     /// The headers that are set for the origin, with names in lowercase. An empty value removes one.
     pub headers: Vec<(String, String)>,
     /// The path and the query of a proxy rule. The origin gets them in place of the public ones, and its own name.

@@ -222,7 +222,8 @@ impl Request {
     async fn send_once(&self, server: &Server, sending: &Sending<'_>) -> Result<http1::Response<Incoming>, CacheError> {
         let names = self.names(&self.url);
         let ruled = &self.terms.headers;
-        let kept = sending.headers.iter().filter(|(name, _)| ruled.iter().all(|(set, _)| set != name.as_str()));
+        let is_ruled = |name: &str| ruled.iter().any(|(set, _)| forwarding::as_gateways_read(set) == forwarding::as_gateways_read(name));
+        let kept = sending.headers.iter().filter(|(name, _)| !is_ruled(name.as_str()));
         let set = ruled.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name.as_str(), value.as_bytes()));
         let url = [server.url.as_str(), self.terms.target.as_ref().unwrap_or(&self.url.path)].concat();
         let mut head = names.request(sending.method.as_str(), &url);

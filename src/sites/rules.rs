@@ -32,6 +32,8 @@ pub(crate) struct Rule {
     lifetime: Option<u64>,
     /// In seconds.
     stale: Option<u64>,
+    /// See [`Terms::private_cookies`].
+    private_cookies: Option<u64>,
     redirect: Option<Redirects>,
     pub(crate) guard: Option<Guard>,
 }
@@ -74,6 +76,7 @@ impl Rules {
             }
             decision.terms.lifetime = rule.lifetime.or(decision.terms.lifetime);
             decision.terms.stale = rule.stale.or(decision.terms.stale);
+            decision.terms.private_cookies = rule.private_cookies.or(decision.terms.private_cookies);
             let sharing = &mut decision.sharing;
             sharing.bypass = settings.bypass.unwrap_or(sharing.bypass);
             sharing.private_cookies = settings.private_cookies.as_deref().or(sharing.private_cookies);
@@ -108,6 +111,7 @@ impl Rule {
             glob: Glob::new(&settings.path),
             lifetime: duration("lifetime", settings.lifetime.as_deref())?.map(|duration| duration.as_secs()),
             stale: duration("stale", settings.stale.as_deref())?.map(|duration| duration.as_secs()),
+            private_cookies: settings.private_cookies.as_deref().map(hash_of),
             redirect: redirect_of(settings)?,
             guard: Guard::of(settings)?,
             settings: settings.clone(),
@@ -117,6 +121,11 @@ impl Rule {
     fn is_for(&self, name: &SiteName) -> bool {
         self.settings.host.as_ref().is_none_or(|host| *host == name.domain)
     }
+}
+
+fn hash_of(names: &[String]) -> u64 {
+    let hash = blake3::hash(names.join(";").as_bytes());
+    hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
 /// A redirect is a forced line of `_redirects`.

@@ -96,7 +96,7 @@ pub(crate) fn stated_length(headers: &HeaderMap) -> Option<u64> {
 /// The headers of a client's request as they go to the origin, without `Host`.
 pub(crate) fn for_origin(request: &HeaderMap, &Forwarded { name, host, client, is_https }: &Forwarded<'_>) -> HeaderMap {
     let mut headers = end_to_end(request);
-    headers.retain(|name, _| !is_from_proxy(&as_gateways_read(name)));
+    headers.retain(|name, _| !is_from_proxy(&as_gateways_read(name.as_str())));
     if let Ok(host) = HeaderValue::try_from(host) {
         headers.insert(header::X_FORWARDED_HOST, host);
     }
@@ -123,13 +123,12 @@ fn is_from_proxy(name: &str) -> bool {
 
 /// Removes the headers that would poison the cache from a request whose response may be stored.
 pub(crate) fn remove_overrides(request: &mut HeaderMap) {
-    request.retain(|name, _| !OVERRIDES.contains(&&*as_gateways_read(name)));
+    request.retain(|name, _| !OVERRIDES.contains(&&*as_gateways_read(name.as_str())));
 }
 
 /// Gateways such as CGI do not distinguish a hyphen from an underscore, and some not from other punctuation either.
-pub(super) fn as_gateways_read(name: &HeaderName) -> Cow<'_, str> {
+pub(crate) fn as_gateways_read(name: &str) -> Cow<'_, str> {
     let is_like_hyphen = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
-    let name = name.as_str();
     if name.contains(is_like_hyphen) { name.replace(is_like_hyphen, "-").into() } else { name.into() }
 }
 

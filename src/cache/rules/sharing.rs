@@ -49,7 +49,7 @@ impl Sharing<'_> {
         }
         let cookies = joined(request, header::COOKIE);
         // Some servers separate cookies by commas or spaces too.
-        let mut names = cookies.iter().flat_map(|line| line.split([';', ',', ' '])).filter_map(|cookie| cookie.split('=').next());
+        let mut names = cookies.iter().flat_map(|line| line.split([';', ',', ' ', '\t'])).filter_map(|cookie| cookie.split('=').next());
         if let Some(name) = self.private_cookies.and_then(|private| names.find(|name| is_listed(private, name))) {
             return Plan::Bypass(format!("it has the private cookie {name}"));
         }

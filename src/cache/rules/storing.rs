@@ -71,7 +71,7 @@ pub(crate) fn may_renew(confirmation: &Head) -> bool {
 /// the response would be stored as the variant without it.
 fn has_misspelt_variant(response: &HeaderMap, request: &HeaderMap) -> bool {
     let names = varying(response);
-    request.keys().any(|sent| names.iter().any(|name| name != sent.as_str() && *name == as_gateways_read(sent)))
+    request.keys().any(|sent| names.iter().any(|name| name != sent.as_str() && *name == as_gateways_read(sent.as_str())))
 }
 
 /// RFC 9111 is content with `public` or `s-maxage`, but frameworks send those for pages behind a login too.

@@ -118,3 +118,20 @@ fn a_purge_covers_the_other_spellings_of_its_url() {
         assert_eq!(how(&get(&node, cached)), "fwd=miss; stored", "{cached}");
     }
 }
+
+#[test]
+fn a_cookie_that_becomes_private_ends_the_responses_that_were_fetched_with_it() {
+    let origin = Origin::start(|seen, wire| wire.respond(200, "cdn-cache-control: max-age=600", seen.header("cookie")));
+    let node = origin.node();
+    assert_eq!(get_with(&node, "/me", &[("cookie", "session=ada")]).text(), "session=ada");
+    node.apply_site("www", &(origin.site() + "private_cookies = ['session']"));
+    assert_eq!(get(&node, "/me").text(), "");
+    assert_eq!(how(&get_with(&node, "/me", &[("cookie", "a=1;\tsession=ada")])), "fwd=bypass");
+}
+
+#[test]
+fn a_header_that_a_rule_sets_cannot_be_sent_in_another_spelling() {
+    let origin = Origin::start(|seen, wire| wire.respond(200, "", format!("{}|{}", seen.header("x-tenant"), seen.header("x_tenant"))));
+    let node = node_with(&(origin.site() + "request_headers = { X-Tenant = 'shop' }"));
+    assert_eq!(get_with(&node, "/", &[("x_tenant", "other")]).text(), "shop|");
+}
