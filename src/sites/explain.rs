@@ -7,16 +7,16 @@ use actix_web::http::header::{self, HeaderMap};
 use actix_web::web::Data;
 use gossip_cdn_cache::{Destination, Origin, Sharing, Terms, Worker};
 use gossip_cdn_protocol::model::bucket::site::FileSource;
-use gossip_cdn_schema::site::Asked;
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
 use gossip_cdn_schema::site::redirects::Route;
+use gossip_cdn_schema::site::{Asked, Password};
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 use percent_encoding::percent_decode_str;
 
 use crate::Sites;
-use crate::rules::Rule;
+use crate::rules::{Decision, Rule};
 use crate::site::Site;
 
 /// The request that is explained, and the explanation so far.
@@ -62,11 +62,14 @@ impl Sites {
         let mut explanation = Explanation { worker, site: &site, name: &name, url: &url, headers: &headers, has_password: false, said };
         explanation.add_guards(&path);
         let decision = site.rules.decide(&name, &path, &asked);
-        match (decision.redirect, decision.origin.and_then(|origin| site.origins.get(origin))) {
+        match (&decision.redirect, decision.origin.and_then(|origin| site.origins.get(origin))) {
             (Some((location, status)), _) => explanation.said.source = format!("a redirect to {location}, with the status {status}"),
-            (None, Some(origin)) => explanation.add_origin(origin, decision.terms, decision.sharing).await,
+            (None, Some(origin)) => {
+                explanation.add_passwords(&self.live_passwords(service, &name).await?, &[path]);
+                explanation.add_origin(origin, decision.terms, decision.sharing).await;
+            }
             (None, None) if settings.files == FileSource::Bucket => explanation.said.source = format!("the bucket {}", name.record.name),
-            (None, None) => self.explain_release(service, &mut explanation, &asked, path).await?,
+            (None, None) => self.explain_release(service, &mut explanation, &decision, &asked, path).await?,
         }
         Ok(explanation.said)
     }
@@ -75,6 +78,7 @@ impl Sites {
         &self,
         service: &Service,
         explanation: &mut Explanation<'_>,
+        decision: &Decision<'_>,
         asked: &Asked<'_>,
         path: Spellings,
     ) -> Result<(), Error> {
@@ -90,19 +94,15 @@ impl Sites {
         for path in &paths {
             explanation.add_guards(path);
         }
-        for password in candidates.passwords.iter().filter(|password| paths.iter().any(|path| Glob::new(&password.path).may_match(path))) {
-            explanation.has_password = true;
-            explanation.said.access.push(format!("a password, by the release's rule for {}", password.path));
-        }
+        explanation.add_passwords(&candidates.passwords, &paths);
         explanation.said.source = match route {
             Route::File(file) => format!("the file {file} of the release"),
             Route::Rewrite(file, status) => format!("the file {file} with the status {status}, by a rule of the release"),
             Route::Redirect(location, status) => format!("a redirect of the release to {location}, with the status {status}"),
             Route::NotFound => "nothing: the release has no such file, so the status is 404".to_owned(),
             Route::Proxy(proxy) => {
-                if let Some(origin) = explanation.site.origin_at(&proxy.server) {
-                    let terms = Terms { headers: proxy.headers, target: Some(proxy.path.clone()), ..Terms::default() };
-                    explanation.add_origin(origin, terms, Sharing::default()).await;
+                if let Some(origin) = explanation.site.origin_at(&proxy.server, explanation.name) {
+                    explanation.add_origin(origin, decision.terms_for(&proxy), decision.sharing).await;
                 }
                 format!("{}{}, by a proxy rule of the release", proxy.server, proxy.path)
             }
@@ -123,6 +123,13 @@ impl Explanation<'_> {
                     self.said.access.push(line);
                 }
             }
+        }
+    }
+
+    fn add_passwords(&mut self, of_releases: &[Password], paths: &[Spellings]) {
+        for password in of_releases.iter().filter(|password| paths.iter().any(|path| Glob::new(&password.path).may_match(path))) {
+            self.has_password = true;
+            self.said.access.push(format!("a password, by the release's rule for {}", password.path));
         }
     }
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 use actix_web::http::header;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_cache::{Sharing, Terms};
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, Route};
 use gossip_cdn_schema::site::{Asked, Password, Series, SiteHead, is_page};
@@ -30,6 +29,7 @@ use crate::Sites;
 use crate::guards::Checks;
 use crate::keeper::Held;
 use crate::responses::{apply_file_rules, redirect};
+use crate::rules::Decision;
 use crate::site::Site;
 use crate::visit::{Files, Visit, no_page, unclear_path};
 
@@ -74,6 +74,17 @@ pub fn with_asked<T>(request: &HttpRequest, host: &str, look: impl FnOnce(&Asked
 }
 
 impl Sites {
+    /// The passwords of the live release. They also protect the paths that the site sends to an origin, unless it sends
+    /// all paths there.
+    pub(crate) async fn live_passwords(&self, service: &Service, name: &SiteName) -> Result<Vec<Password>, Error> {
+        let bucket = &name.record.name;
+        if name.record.settings.has_only_origins() || !service.has_releases(bucket)? {
+            return Ok(Vec::new());
+        }
+        let head = live_head(service, bucket, self.keeper.held(bucket).as_deref()).await?;
+        Ok(head.releases.first().map(|release| release.passwords.clone()).unwrap_or_default())
+    }
+
     /// `None` if the name shows no release. Only with `may_wait` does it fetch the index of a newer release.
     pub(crate) async fn candidates(&self, service: &Service, name: &SiteName, may_wait: bool) -> Result<Option<Candidates>, Error> {
         let bucket = &name.record.name;
@@ -142,6 +153,7 @@ impl<F: Files> Visit<'_, F> {
     pub(crate) async fn release(
         &self,
         site: &Site,
+        decision: &Decision<'_>,
         path: &Spellings,
         checks: &mut Checks<'_>,
         body: Payload,
@@ -158,7 +170,9 @@ impl<F: Files> Visit<'_, F> {
                 let (release, route) = with_asked(request, &name.host, |asked| candidates.route(asked, service, bucket));
                 let routed = Routed { release, route, path, passwords: &candidates.passwords };
                 let answer = match &routed.route {
-                    Route::Proxy(proxy) => return Ok(self.with_headers(self.proxy(site, proxy, &routed, checks, body).await?, &routed)),
+                    Route::Proxy(proxy) => {
+                        return Ok(self.with_headers(self.proxy(site, decision, proxy, &routed, checks, body).await?, &routed));
+                    }
                     Route::Rewrite(..) | Route::Redirect(..) | Route::NotFound if !has_waited => None,
                     Route::File(_) | Route::Rewrite(..) | Route::Redirect(..) | Route::NotFound => self.follow(&routed, checks).await?,
                 };
@@ -196,11 +210,11 @@ impl<F: Files> Visit<'_, F> {
         }
     }
 
-    /// Only an origin of the site can be the target, so that a publisher's key cannot make nodes call inward. The site's
-    /// settings for caching are not applied, because they are meant for other paths.
+    /// Only an origin of the site can be the target, so that a publisher's key cannot make nodes call inward.
     async fn proxy(
         &self,
         site: &Site,
+        decision: &Decision<'_>,
         proxy: &Proxy,
         routed: &Routed<'_>,
         checks: &mut Checks<'_>,
@@ -208,13 +222,12 @@ impl<F: Files> Visit<'_, F> {
     ) -> Result<HttpResponse, Problem> {
         checks.pass(routed.path, routed.passwords).await?;
         let target = Spellings::of_request(proxy.path.split('?').next().unwrap_or_default()).ok_or_else(unclear_path)?;
-        checks.pass(&target, &[]).await?;
+        checks.pass(&target, routed.passwords).await?;
         let site_name = &self.name.record.name;
         let not_allowed = || Problem::internal(format_args!("run `gossip-cdn site allow-proxy {site_name} {}` first", proxy.server));
-        let origin = site.origin_at(&proxy.server).ok_or_else(not_allowed)?;
+        let origin = site.origin_at(&proxy.server, self.name).ok_or_else(not_allowed)?;
         self.files.admit_for_origin(checks.has_password).map_err(|error| self.files.problem(error))?;
-        let terms = Terms { headers: proxy.headers.clone(), target: Some(proxy.path.clone()), ..Terms::default() };
-        self.ask(origin, terms, Sharing::default(), checks, body).await
+        self.ask(origin, decision.terms_for(proxy), decision.sharing, checks, body).await
     }
 
     fn with_headers(&self, mut answer: HttpResponse, routed: &Routed<'_>) -> HttpResponse {

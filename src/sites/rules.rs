@@ -10,7 +10,7 @@ use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
 use gossip_cdn_schema::site::Asked;
 use gossip_cdn_schema::site::headers::{check_request_header, check_response_header};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
-use gossip_cdn_schema::site::redirects::{Redirects, Route};
+use gossip_cdn_schema::site::redirects::{Proxy, Redirects, Route};
 use gossip_cdn_service::sites::SiteName;
 
 use crate::guards::Guard;
@@ -62,6 +62,12 @@ impl Rules {
         self.0.iter().enumerate().filter(|(_, rule)| rule.guard.is_some() && rule.is_for(name) && rule.glob.may_match(path))
     }
 
+    /// Whether the rules that name an origin are all limited to other host names.
+    pub(crate) fn reserve_for_other_names(&self, origin: &str, name: &SiteName) -> bool {
+        let naming = || self.0.iter().filter(|rule| rule.settings.origin.as_deref() == Some(origin));
+        naming().next().is_some() && !naming().any(|rule| rule.is_for(name))
+    }
+
     pub(crate) fn decide(&self, name: &SiteName, path: &Spellings, asked: &Asked<'_>) -> Decision<'_> {
         let mut decision = Decision::default();
         let mut request_headers = BTreeMap::new();
@@ -86,6 +92,14 @@ impl Rules {
         }
         decision.terms.headers.extend(request_headers);
         decision
+    }
+}
+
+impl Decision<'_> {
+    /// The terms of a request that a proxy rule of a release passes on. The site's own headers win.
+    pub(crate) fn terms_for(&self, proxy: &Proxy) -> Terms {
+        let headers = BTreeMap::from_iter(proxy.headers.iter().chain(&self.terms.headers).cloned());
+        Terms { headers: Vec::from_iter(headers), target: Some(proxy.path.clone()), ..self.terms }
     }
 }
 

@@ -80,9 +80,11 @@ impl Site {
         Ok(Self { rules, origins })
     }
 
-    /// The origin that a proxy rule with this base URL leads to.
-    pub(crate) fn origin_at(&self, server: &str) -> Option<&Arc<Origin>> {
-        self.origins.values().find(|origin| origin.config.urls.first().is_some_and(|url| url.eq_ignore_ascii_case(server)))
+    /// The origin that a proxy rule with this base URL leads to. One that is meant for another name would lack that
+    /// name's guards.
+    pub(crate) fn origin_at(&self, server: &str, name: &SiteName) -> Option<&Arc<Origin>> {
+        let mut allowed = self.origins.values().filter(|origin| !self.rules.reserve_for_other_names(&origin.config.name, name));
+        allowed.find(|origin| origin.config.urls.first().is_some_and(|url| url.eq_ignore_ascii_case(server)))
     }
 
     /// A path with its query, as the cache stores it.

@@ -97,11 +97,13 @@ impl<F: Files> Visit<'_, F> {
             }
             match decision.origin.and_then(|name| site.origins.get(name)) {
                 Some(origin) => {
+                    let passwords = self.sites.live_passwords(self.service, self.name).await;
+                    checks.pass(&path, &passwords.map_err(|error| self.files.problem(error))?).await?;
                     self.files.admit_for_origin(checks.has_password).map_err(|error| self.files.problem(error))?;
-                    self.ask(origin, decision.terms, decision.sharing, &checks, body).await
+                    self.ask(origin, decision.terms.clone(), decision.sharing, &checks, body).await
                 }
                 None if self.name.record.settings.files == FileSource::Releases => {
-                    Box::pin(self.release(&site, &path, &mut checks, body)).await
+                    Box::pin(self.release(&site, &decision, &path, &mut checks, body)).await
                 }
                 None => Box::pin(self.bucket()).await,
             }

@@ -75,11 +75,6 @@ pub(crate) async fn sites(_may: MayRead, service: Data<Service>, state: Data<Sta
     let mut listed = Vec::new();
     for (name, record) in service.sites.by_domain() {
         let settings = &record.settings;
-        let has_only_origin = settings
-            .rules
-            .iter()
-            .rfind(|rule| rule.path == "/*" && rule.origin.is_some())
-            .is_some_and(|rule| rule.origin.as_ref().is_some_and(|origin| settings.origins.contains_key(origin)));
         let redirects_to = settings.main_domain().filter(|_| settings.redirect_from.contains(&name)).map(str::to_owned);
         let is_served = redirects_to.is_none();
         listed.push(SiteResponse {
@@ -87,7 +82,7 @@ pub(crate) async fn sites(_may: MayRead, service: Data<Service>, state: Data<Sta
             name,
             site: record.name.clone(),
             redirects_to,
-            bucket: (is_served && !has_only_origin).then(|| record.name.clone()),
+            bucket: (is_served && !settings.has_only_origins()).then(|| record.name.clone()),
             origin: settings.origins.values().find_map(|origin| origin.urls.first().cloned()).filter(|_| is_served),
         });
     }

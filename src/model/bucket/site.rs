@@ -141,6 +141,12 @@ impl SiteSettings {
         Self { origins: [(Self::ONLY_ORIGIN.to_owned(), origin)].into(), rules: vec![rule], ..Self::default() }
     }
 
+    /// Whether its rules send every request to an origin, so that none gets its files.
+    pub fn has_only_origins(&self) -> bool {
+        let routes = self.rules.iter().rev().filter_map(|rule| Some((rule, rule.origin.as_ref()?)));
+        routes.take_while(|(_, origin)| self.origins.contains_key(*origin)).any(|(rule, _)| rule.path == "/*" && rule.host.is_none())
+    }
+
     /// All its host names.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.domains.iter().chain(&self.redirect_from)

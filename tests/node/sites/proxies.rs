@@ -47,3 +47,20 @@ fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
     node.apply_site("site", &format!("domains = ['{NAME}']"));
     assert_eq!((visit(&node, "/api/a").status, origin.count()), (500, 2));
 }
+
+#[test]
+fn the_rules_of_a_site_and_the_passwords_of_its_release_hold_on_every_way_to_an_origin() {
+    let (origin, node) = (Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=60", "page")), Node::locked());
+    let site = origin.site().replace("'/*'", "'/api/*'");
+    node.apply_site("site", &format!("{site}[[rules]]\npath = '/v1/me'\nbypass = true"));
+    let redirects = format!("/v1/* {}/api/:splat 200", origin.url);
+    Folder::with(&[("index.html", "page"), ("_redirects", &redirects), ("_headers", "/api/admin/*\n  Basic-Auth: a:b")])
+        .publish(&node, &[])
+        .expect(0);
+    assert_eq!(["/api/a", "/v1/a", "/api/admin/a", "/v1/admin/a"].map(|path| visit(&node, path).status), [200, 200, 401, 401]);
+    assert!(visit(&node, "/v1/me").header("cache-status").contains("fwd=bypass"));
+
+    let reserved = site.replace("domains = [", "domains = ['inner.example.org', ") + "host = 'inner.example.org'";
+    node.apply_site("site", &reserved);
+    assert_eq!(visit(&node, "/v1/a").status, 500);
+}
