@@ -45,7 +45,7 @@ pub enum SiteCommand {
     Explain(ExplainArgs),
     /// Remove a site with its names and rules; its bucket stays
     #[command(after_help = "Example: gossip-cdn site rm blog")]
-    Rm(Named),
+    Rm(RmArgs),
     /// List the releases and the previews of a site
     #[command(after_help = "Example: gossip-cdn site releases blog")]
     Releases(releases::ReleasesArgs),
@@ -54,9 +54,9 @@ pub enum SiteCommand {
     Rollback(releases::RollbackArgs),
 }
 
-/// The site that a command is about.
+/// Arguments of `site rm`.
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct RmArgs {
     /// The name of the site, which is also that of its bucket
     #[arg(value_name = "SITE", value_parser = name)]
     site: String,
@@ -67,8 +67,9 @@ pub struct Named {
 /// Arguments of `site create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    #[command(flatten)]
-    named: Named,
+    /// The name of the site, which is also that of its bucket
+    #[arg(value_name = "SITE", value_parser = name)]
+    site: String,
     /// A host name of the site; may be given several times
     #[arg(long, value_name = "NAME", required = true)]
     domain: Vec<String>,
@@ -84,6 +85,8 @@ pub struct CreateArgs {
     /// Serve the objects of the bucket as they are, to those who may read them
     #[arg(long)]
     plain: bool,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 /// Arguments of `site ls`.
@@ -99,31 +102,40 @@ pub struct LsArgs {
 /// Arguments of `site show`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
-    #[command(flatten)]
-    named: Named,
+    /// The name of the site, which is also that of its bucket
+    #[arg(value_name = "SITE", value_parser = name)]
+    site: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 /// Arguments of `site apply`.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    #[command(flatten)]
-    named: Named,
+    /// The name of the site, which is also that of its bucket
+    #[arg(value_name = "SITE", value_parser = name)]
+    site: String,
     /// The site file
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 /// Arguments of `site allow-proxy`.
 #[derive(Debug, Args)]
 pub struct AllowProxyArgs {
-    #[command(flatten)]
-    named: Named,
+    /// The name of the site, which is also that of its bucket
+    #[arg(value_name = "SITE", value_parser = name)]
+    site: String,
     /// The base URLs of the servers
     #[arg(value_name = "URL", required = true)]
     urls: Vec<String>,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 /// Arguments of `site explain`.
@@ -152,16 +164,16 @@ pub(crate) async fn run(screen: &Screen, command: SiteCommand) -> Outcome {
         SiteCommand::Ls(arguments) => list(screen, arguments).await,
         SiteCommand::Show(arguments) => show(screen, arguments).await,
         SiteCommand::Apply(arguments) => apply(screen, arguments).await,
-        SiteCommand::AllowProxy(AllowProxyArgs { named, urls }) => {
-            let path = with_query(&path_of(&named.site), &[("proxy", Some(urls.join(",")))]);
-            let rollout = named.connection.admin().await?.change(Method::PATCH, &path).await?;
-            screen.note(&format!("the proxy rules of {} may now lead to {}", named.site, counted(urls.len(), "more server")));
+        SiteCommand::AllowProxy(AllowProxyArgs { site, urls, connection }) => {
+            let path = with_query(&path_of(&site), &[("proxy", Some(urls.join(",")))]);
+            let rollout = connection.admin().await?.change(Method::PATCH, &path).await?;
+            screen.note(&format!("the proxy rules of {site} may now lead to {}", counted(urls.len(), "more server")));
             Ok(report_rollout(screen, &rollout))
         }
         SiteCommand::Explain(arguments) => explain(screen, arguments).await,
-        SiteCommand::Rm(named) => {
-            let rollout = named.connection.admin().await?.change(Method::DELETE, &path_of(&named.site)).await?;
-            screen.note(&format!("the site is removed; its bucket stays until `gossip-cdn bucket rm -r {}`", named.site));
+        SiteCommand::Rm(RmArgs { site, connection }) => {
+            let rollout = connection.admin().await?.change(Method::DELETE, &path_of(&site)).await?;
+            screen.note(&format!("the site is removed; its bucket stays until `gossip-cdn bucket rm -r {site}`"));
             Ok(report_rollout(screen, &rollout))
         }
         SiteCommand::Releases(arguments) => releases::releases(screen, arguments).await,
@@ -173,7 +185,7 @@ fn path_of(site: &str) -> String {
     format!("/-/sites/{site}")
 }
 
-async fn create(screen: &Screen, CreateArgs { named, domain, redirect_from, origin, preset, plain }: CreateArgs) -> Outcome {
+async fn create(screen: &Screen, CreateArgs { site, domain, redirect_from, origin, preset, plain, connection }: CreateArgs) -> Outcome {
     let lowercase = |names: Vec<String>| names.iter().map(|name| name.to_ascii_lowercase()).collect();
     let settings = SiteSettings {
         domains: lowercase(domain),
@@ -182,21 +194,21 @@ async fn create(screen: &Screen, CreateArgs { named, domain, redirect_from, orig
         preset,
         ..if origin.is_empty() { SiteSettings::default() } else { SiteSettings::in_front_of(origin) }
     };
-    let client = named.connection.admin().await?;
-    let send = || client.write(Method::PUT, &format!("{}?new=true", path_of(&named.site))).send_json(&settings);
+    let client = connection.admin().await?;
+    let send = || client.write(Method::PUT, &format!("{}?new=true", path_of(&site))).send_json(&settings);
     let rollout = client.parse(&collect(client.persist(send).await?).await?)?;
-    report_stored(screen, &client, &named.site, &rollout).await
+    report_stored(screen, &client, &site, &rollout).await
 }
 
-async fn apply(screen: &Screen, ApplyArgs { named, file }: ApplyArgs) -> Outcome {
+async fn apply(screen: &Screen, ApplyArgs { site, file, connection }: ApplyArgs) -> Outcome {
     let text = std::fs::read(&file).map_err(|error| CommandError::of_file("read", &file, &error))?;
-    let client = named.connection.admin().await?;
-    let send = || client.write(Method::PUT, &path_of(&named.site)).content_type("application/toml").send_body(text.clone());
+    let client = connection.admin().await?;
+    let send = || client.write(Method::PUT, &path_of(&site)).content_type("application/toml").send_body(text.clone());
     let response = match client.persist(send).await {
         Err(CommandError::Failed(why)) => return Err(CommandError::Failed(format!("{}: {why}", file.display()))),
         response => response?,
     };
-    report_stored(screen, &client, &named.site, &client.parse(&collect(response).await?)?).await
+    report_stored(screen, &client, &site, &client.parse(&collect(response).await?)?).await
 }
 
 async fn report_stored(screen: &Screen, client: &Client, site: &str, rollout: &RolloutResponse) -> Outcome {
@@ -233,10 +245,10 @@ async fn list(screen: &Screen, LsArgs { json, connection }: LsArgs) -> Outcome {
     screen.raw(&if json { format!("{}\n", listed.json) } else { table(&rows) }).map(|()| Tally::default())
 }
 
-async fn show(screen: &Screen, ShowArgs { named, json }: ShowArgs) -> Outcome {
-    let client = named.connection.admin().await?;
+async fn show(screen: &Screen, ShowArgs { site, json, connection }: ShowArgs) -> Outcome {
+    let client = connection.admin().await?;
     let accepted = if json { "application/json" } else { "application/toml" };
-    let response = client.persist(|| client.read(&path_of(&named.site)).insert_header((header::ACCEPT, accepted)).send()).await?;
+    let response = client.persist(|| client.read(&path_of(&site)).insert_header((header::ACCEPT, accepted)).send()).await?;
     String::from_utf8_lossy(&collect(response).await?).lines().try_for_each(|line| screen.line(&printable(line)))?;
     Ok(Tally::default())
 }

@@ -68,7 +68,8 @@ impl<'a> Publication<'a> {
         Self { client, site, preview: None, forgets: false, on_sent: &|_| {} }
     }
 
-    /// Sends the files that the site lacks, and switches to them. If it fails or is interrupted, the site stays as it was.
+    /// Sends the files that the site lacks, and switches to them. If it fails or is interrupted, the site stays as it
+    /// was.
     pub async fn publish(&self, build: &Build) -> Result<Published, Error> {
         let published = self.apply(&Source::Build(build)).await?;
         if self.forgets && self.preview.is_none() {

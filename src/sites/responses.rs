@@ -17,8 +17,8 @@ pub fn redirect(location: &str, status: u16) -> HttpResponse {
         .finish()
 }
 
-/// Applies `_headers`. The rules for caching and for the type are those of the file that is sent, so that a fallback page
-/// is never kept for a year in place of a missing script. The response of another server keeps its own.
+/// Applies `_headers`. The rules for caching and for the type are those of the file that is sent, so that a fallback
+/// page is never kept for a year in place of a missing script. The response of another server keeps its own.
 pub fn apply_file_rules(answer: &mut HttpResponse, rules: &Rules, asked: &Asked<'_>, route: &Route) {
     let mut headers = rules.headers.of(asked, asked.path);
     let has_file = answer.status().is_success() || answer.status() == StatusCode::NOT_MODIFIED;

@@ -38,7 +38,8 @@ pub trait Files {
     /// Admits a request for the files of a series, which everybody may read.
     fn admit_for_release(&self, series: Series) -> Result<(), Error>;
 
-    /// The answer to a request for the site's files that needs none of them: it is no read, or for the style of an error page.
+    /// The answer to a request for the site's files that needs none of them: it is no read, or for the style of an
+    /// error page.
     fn without_file(&self) -> Option<Result<HttpResponse, Problem>>;
 
     /// Answers from the bucket as it is, as far as the client may read it.

@@ -1,6 +1,7 @@
 //! The health of an origin's servers, as one node sees it.
 //!
-//! 1. A server is *down* if a connection to it fails, or if it does not answer a *probe*: the node's own request for `/`.
+//! 1. A server is *down* if a connection to it fails, or if it does not answer a *probe*: the node's own request for
+//!    `/`.
 //! 2. It is probed if it has answered nothing for [`SILENCE`] while a request waits, or has closed a connection without
 //!    a response. So no status and no slow URL marks it down, whatever visitors ask for.
 //! 3. Any response ends that state. While it lasts, a probe follows every [`PAUSE`].
@@ -77,7 +78,8 @@ impl Request {
         }
     }
 
-    /// Has a server probed until it answers. The probe has the site's first domain, and not a name that a visitor chose.
+    /// Has a server probed until it answers. The probe has the site's first domain, and not a name that a visitor
+    /// chose.
     pub(crate) fn probe(&self, server: usize) {
         if !self.origin.servers[server].is_probed.swap(true, Ordering::SeqCst) {
             let names = self.names(&PublicUrl { name: self.origin.config.domain.clone(), port: None, ..self.url.clone() });

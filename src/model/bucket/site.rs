@@ -107,7 +107,8 @@ pub struct SiteRule {
     /// Whether the requests go past the cache.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bypass: Option<bool>,
-    /// The patterns of the cookies with which a request goes past the cache. All others are removed from shared requests.
+    /// The patterns of the cookies with which a request goes past the cache. All others are removed from shared
+    /// requests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub private_cookies: Option<Vec<String>>,
     /// The patterns of the query parameters that are removed from shared requests.

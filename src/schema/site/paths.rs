@@ -1,7 +1,7 @@
 //! The patterns of a site's own rules, and the spellings of a path that they are compared with.
 //!
-//! Servers read one path in different ways. So a pattern ignores case, percent-encoding and repeated slashes, and a rule
-//! that restricts access also matches whatever else some server may take the path for.
+//! Servers read one path in different ways. So a pattern ignores case, percent-encoding and repeated slashes, and a
+//! rule that restricts access also matches whatever else some server may take the path for.
 
 use percent_encoding::percent_decode_str;
 
@@ -98,7 +98,8 @@ fn fold(text: &str) -> String {
     if text.is_ascii() { text.to_ascii_lowercase() } else { text.to_lowercase().replace('ς', "σ") }
 }
 
-/// Java's servers end a segment at `;`, and others at a control character, or at a `?` or `#` that was decoded too early.
+/// Java's servers end a segment at `;`, and others at a control character, or at a `?` or `#` that was decoded too
+/// early.
 fn without_parameters(segment: &str) -> &str {
     segment.split(|letter: char| matches!(letter, ';' | '?' | '#') || letter.is_control()).next().unwrap_or_default()
 }
