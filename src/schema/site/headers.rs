@@ -47,8 +47,13 @@ impl HeaderRules {
     pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
         let mut rules = Self::default();
         let mut bytes = 0;
+        let mut is_below_wrong_path = false;
         for (number, line) in rule_lines(text) {
             bytes += if is_pattern(line) { 0 } else { line.len() };
+            is_below_wrong_path = if is_pattern(line) { Pattern::parse(line).is_err() } else { is_below_wrong_path };
+            if is_below_wrong_path && !is_pattern(line) {
+                continue;
+            }
             match rules.add(line) {
                 Ok(None) => {}
                 Ok(Some(name)) => remarks.push(Remark::warning(number, format!("{name} has no effect here, and is left out"))),
@@ -206,6 +211,11 @@ mod tests {
         let text = "https://:project.pages.test/:id\n  A: :project/:id\n*.br\n  Content-Encoding: br";
         assert_eq!(headers(text, "a.pages.test", "7"), "{a: [a/7]}");
         assert_eq!([headers(text, "a.pages.test.b", "7"), headers(text, "a.test", "b/c.br")], ["{}", "{content-encoding: [br]}"]);
+    }
+
+    #[test]
+    fn a_wrong_path_gets_one_remark_for_its_whole_block() {
+        assert_eq!(Vec::from_iter(remarks("/??/\n  A: 1\n/b\n  B").iter().map(|remark| remark.line)), [1, 4]);
     }
 
     #[test]
