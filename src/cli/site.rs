@@ -48,7 +48,7 @@ pub enum SiteCommand {
     Rm(RmArgs),
     /// List the releases and the previews of a site
     #[command(after_help = "Example: gossip-cdn site releases blog")]
-    Releases(releases::ReleasesArgs),
+    Releases(ShowArgs),
     /// Make an earlier release of a site live again
     #[command(after_help = "Example: gossip-cdn site rollback blog")]
     Rollback(releases::RollbackArgs),
@@ -99,7 +99,7 @@ pub struct LsArgs {
     connection: Connection,
 }
 
-/// Arguments of `site show`.
+/// Arguments of `site show` and `site releases`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
     /// The name of the site, which is also that of its bucket

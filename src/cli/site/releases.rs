@@ -12,7 +12,7 @@ use gossip_cdn_schema::site::traffic::SitesResponse;
 use gossip_cdn_schema::site::{Release, Series, is_preview_name};
 use gossip_cdn_schema::time::rfc3339;
 
-use super::report_rollout;
+use super::{ShowArgs, report_rollout};
 use crate::bucket::{KeyRef, links, make, name};
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
@@ -41,19 +41,6 @@ pub struct PublishArgs {
     /// Delete all earlier releases and previews, and the old files that open tabs may still ask for
     #[arg(long, conflicts_with = "preview")]
     forget: bool,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-/// Arguments of `releases`.
-#[derive(Debug, Args)]
-pub struct ReleasesArgs {
-    /// The site's bucket
-    #[arg(value_name = "SITE", value_parser = name)]
-    site: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -203,7 +190,7 @@ async fn check_new(client: &Client, bucket: &BucketResponse, is_preview: bool) -
     Err(CommandError::Conflict(format!("the bucket {site} {why}")))
 }
 
-pub(crate) async fn releases(screen: &Screen, ReleasesArgs { site, json, connection }: ReleasesArgs) -> Outcome {
+pub(crate) async fn releases(screen: &Screen, ShowArgs { site, json, connection }: ShowArgs) -> Outcome {
     let client = connection.client().await?;
     let (head, previews) = (client.site_head(&site, Series::Releases).await?, client.site_head(&site, Series::Previews).await?);
     if head.is_none() && previews.is_none() {
