@@ -79,7 +79,7 @@ impl<'a> Publication<'a> {
     }
 
     /// Makes a new release with the files of an earlier one: by default, the one before the live one. It keeps the
-    /// passwords of the live release.
+    /// passwords of all releases since then.
     pub async fn roll_back(&self, to: Option<u64>) -> Result<Published, Error> {
         // The target is chosen once, so that two people who roll back at the same time do not go back twice.
         let head = self.client.site_head(self.site, Series::Releases).await?.unwrap_or_default();

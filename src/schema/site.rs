@@ -228,6 +228,17 @@ impl SiteHead {
         self.releases.iter().find(|release| release.number < live)
     }
 
+    /// The passwords for files that are older than the live release: its own, and those of the releases that `is_later`
+    /// selects. For each path, the newest one counts.
+    pub fn passwords_since(&self, is_later: impl Fn(&Release) -> bool) -> Vec<Password> {
+        let mut passwords = Vec::<Password>::new();
+        for (_, release) in self.releases.iter().enumerate().filter(|(at, release)| *at == 0 || is_later(release)) {
+            let others = release.passwords.iter().filter(|old| passwords.iter().all(|kept| kept.path != old.path));
+            passwords.extend(Vec::from_iter(others.cloned()));
+        }
+        passwords
+    }
+
     /// The next head. The release must have its serial as its number.
     pub fn with(&self, release: Release, preview: Option<&str>) -> Self {
         let mut head = Self { serial: release.number, ..self.clone() };

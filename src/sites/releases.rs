@@ -4,7 +4,7 @@
 //!    one has is served at once.
 //! 2. Before a path gets anything but its own file, the node passes a read barrier and looks again. So a page that
 //!    another node has just served finds its files here.
-//! 3. The passwords of the live release apply to whatever the node shows: to an earlier release, and to previews.
+//! 3. An earlier release or a preview also has the passwords of the releases that have come after it.
 //! 4. A release that its head no longer names is not shown, even if the node has no other.
 
 use std::sync::Arc;
@@ -93,27 +93,23 @@ impl Sites {
         }
         let held = self.keeper.held(bucket);
         let head = live_head(service, bucket, held.as_deref()).await?;
-        let newest = head.releases.first();
-        let mut passwords = newest.map(|release| release.passwords.clone()).unwrap_or_default();
         if let Some(preview) = &name.preview {
             let previews = service.site_head(bucket, Series::Previews).await?.unwrap_or_default();
             let Some(release) = previews.shown(Some(preview), service.now()) else { return Ok(None) };
-            passwords.extend(release.passwords.iter().cloned());
+            let passwords = [head.passwords_since(|live| live.created >= release.created), release.passwords.clone()].concat();
             let current = service.release(bucket, Series::Previews, release).await?;
             return Ok(current.map(|current| Candidates { current, newer: None, passwords }));
         }
-        let Some(newest) = newest else { return Ok(None) };
+        let Some(newest) = head.releases.first() else { return Ok(None) };
         let loading = service.release(bucket, Series::Releases, newest);
         let Some(held) = held.filter(|held| head.releases.contains(&held.release)) else {
-            return Ok(loading.await?.map(|current| Candidates { current, newer: None, passwords }));
+            return Ok(loading.await?.map(|current| Candidates { current, newer: None, passwords: newest.passwords.clone() }));
         };
         let mut newer = None;
         if held.release != *newest {
-            // Its pages stay protected as they were, unless the live release has new logins for the same paths.
-            let former = held.release.passwords.iter().filter(|old| newest.passwords.iter().all(|new| new.path != old.path));
-            passwords.extend(former.cloned());
             newer = timeout(if may_wait { WAIT } else { Duration::ZERO }, loading).await.ok().and_then(Result::ok).flatten();
         }
+        let passwords = head.passwords_since(|release| release.number >= held.release.number);
         Ok(Some(Candidates { current: Arc::clone(&held.loaded), newer, passwords }))
     }
 }

@@ -24,7 +24,7 @@ use gossip_cdn_model::ContentHash;
 use gossip_cdn_platform::clock::{Clock, random_bytes};
 use gossip_cdn_schema::buckets::KeysResponse;
 use gossip_cdn_schema::keys::path_of;
-use gossip_cdn_schema::site::{File, Index, MAX_INDEX, MAX_PREVIEWS, Password, Release, Series, SiteHead};
+use gossip_cdn_schema::site::{File, Index, MAX_INDEX, MAX_PREVIEWS, Release, Series, SiteHead};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
@@ -139,7 +139,7 @@ impl Publication<'_> {
             Source::Release(number) => {
                 let target = old.releases.iter().find(|release| release.number == *number).ok_or_else(|| self.no_release())?;
                 let index = indexes.get(&target.upload).cloned().ok_or_else(|| self.no_release())?;
-                (index, Some(target.original()), passwords_after_rollback(before, target))
+                (index, Some(target.original()), old.passwords_since(|release| release.number >= target.number))
             }
         };
         let former = before.and_then(|release| Some((indexes.get(&release.upload)?, &release.passwords[..])));
@@ -250,12 +250,4 @@ impl Publication<'_> {
         let request = || self.client.write(Method::PUT, &path).content_type("application/json").insert_header(condition.clone());
         self.client.persist(|| request().send_body(json.clone())).await.map(drop)
     }
-}
-
-/// A rollback neither opens what the live release protects, nor brings back an old password for it.
-fn passwords_after_rollback(live: Option<&Release>, target: &Release) -> Vec<Password> {
-    let mut passwords = live.map(|release| release.passwords.clone()).unwrap_or_default();
-    let others = Vec::from_iter(target.passwords.iter().filter(|old| passwords.iter().all(|kept| kept.path != old.path)).cloned());
-    passwords.extend(others);
-    passwords
 }

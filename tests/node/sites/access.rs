@@ -89,6 +89,9 @@ fn the_password_of_a_release_covers_its_previews_its_rollbacks_and_what_later_re
 
     Folder::with(&[("index.html", "open")]).publish(&node, &[]).expect(0);
     assert_eq!(visit(&node, "/team/a.js").status, 404);
+    assert_eq!(node.get_with("/team/", &[("host", PREVIEW)]).status, 401);
+    admin(&node, &["site", "rollback", "site", "--to", "1"]).expect(0);
+    assert_closed();
 }
 
 #[test]
