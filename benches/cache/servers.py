@@ -135,7 +135,9 @@ class Application(Server):
                 for name, value in {**headers, "Content-Length": len(body)}.items():
                     self.send_header(name, value)
                 self.end_headers()
-                self.wfile.write(body)
+                self.wfile.write(body if self.command == "GET" else b"")
+
+            do_HEAD = do_GET
 
         class Threads(http.server.ThreadingHTTPServer):
             request_queue_size = 256
