@@ -50,11 +50,11 @@ fn a_disk_that_copies_have_filled_still_takes_every_record() {
     small.introduce(&other);
     // Each kind of payload takes what the larger kind has left.
     for (size, count) in [(2 * MIB, 12), (100_000, 30), (50_000, 30)] {
-        let paths: Vec<_> = (0..count).map(|seed| other.upload("filling.bin", &noise(size, 2 * seed))).collect();
+        let paths: Vec<_> = (0..count).map(|seed| other.upload("filling.bin?copies=1", &noise(size, 2 * seed))).collect();
         eventually("it knows all of them", || paths.iter().all(|path| is_known(&small, path)));
     }
     fill(&small, 50_000);
-    let later = other.upload("later.bin", &noise(MIB, 99));
+    let later = other.upload("later.bin?copies=1", &noise(MIB, 99));
     eventually("it hears of a later write", || is_known(&small, &later));
     check(&small, &[(later, noise(MIB, 99))]);
     assert_eq!(small.post_with("/messages", &[("content-type", "text/plain")], b"a").status / 100, 2);
@@ -103,7 +103,7 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
     std::fs::write(&ballast, vec![1; 16 * MIB]).unwrap();
     // The node serves and deletes what it has. Records of other nodes wait, and messages are refused.
     node.post_with("/messages", &[("content-type", "text/plain")], b"a").problem(507);
-    let later = other.upload("later.txt", b"later");
+    let later = other.upload("later.txt?copies=1", b"later");
     for (path, bytes) in &stored {
         eventually("a blob is at the other node", || other.get(path).body == *bytes);
     }
@@ -186,7 +186,7 @@ fn what_there_is_no_room_for_is_passed_on_to_readers_and_not_kept() {
     let (small, other) = (on_small_disk(&folder, "48m", &["--no-bootstrap", "--reserve", "8MiB"]), Node::alone());
     small.introduce(&other);
     let bytes = noise(60 * MIB, 2);
-    let path = other.upload("large.bin", &bytes);
+    let path = other.upload("large.bin?copies=1", &bytes);
     eventually("the small node knows the blob", || is_known(&small, &path));
     let answer = small.get(&path);
     assert_eq!((answer.status, answer.header("cache-status")), (200, "gossip-cdn; fwd=uri-miss"));

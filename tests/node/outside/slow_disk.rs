@@ -27,10 +27,10 @@ impl Slow {
         let variables = [("LD_PRELOAD", &library), ("HOLD_FLUSHES", &hold)].map(|(name, path)| (name.into(), path.display().to_string()));
         let node = Node::start_with(Start { flags: vec!["--no-bootstrap".into()], variables: variables.into(), ..Start::default() });
         node.introduce(&writer);
-        let first = writer.upload("first.txt", b"first");
+        let first = writer.upload("first.txt?copies=1", b"first");
         eventually("the nodes replicate", || node.get(&first).status == 200);
         fs::write(&hold, "").unwrap();
-        let path = writer.upload("a.txt", b"fresh");
+        let path = writer.upload("a.txt?copies=1", b"fresh");
         (Self { node, hold, _writer: writer, _folder: folder }, path)
     }
 }
