@@ -16,9 +16,10 @@ const FILES: [(&str, &str); 3] = [
 
 #[test]
 fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own_name() {
-    let node = Node::alone().serving("site.localhost", "site");
+    let node = Node::alone();
     let browser = Browser::at(&node.url("/#/buckets"));
     browser.says("main", "No buckets yet");
+    let node = node.serving("site.localhost", "site");
     for (key, text) in FILES {
         node.put(&format!("/site/{key}"), text.as_bytes());
     }
