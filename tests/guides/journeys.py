@@ -233,6 +233,8 @@ def cdn(guide, internet):
     internet.point("cdn.example.org", 1, 2, 3)
     guide.next()
     guide.next()
+    # The guide has only asked for the headers over HTTPS, which stores nothing.
+    computer.sh("curl -fsS https://www.example.org/style.css")
     style.write_text("changed")
     each_node_serves("old")
     find("3 of 3 nodes", guide.next())
