@@ -168,8 +168,6 @@ pub struct Membership {
     pub(crate) health: LocalHealth,
     /// Members that are about to be expelled: they have to give up their votes first.
     pub(crate) vacating: BTreeSet<NodeId>,
-    /// The former members that only a replaced network secret had admitted. They count as expelled.
-    disowned: BTreeSet<NodeId>,
     /// The zones that the members have named in their offers.
     pub(crate) zones: BTreeMap<NodeId, String>,
     /// The greatest incarnation asked to be persisted. It is greater than that of `me` only while the disk works on it.
@@ -198,7 +196,6 @@ impl Membership {
             next_all: now,
             health: LocalHealth::default(),
             vacating: BTreeSet::new(),
-            disowned: BTreeSet::new(),
             zones: BTreeMap::new(),
             refuted: me.incarnation,
             fingerprint: hash_of(&hasher, &me),

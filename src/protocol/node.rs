@@ -36,7 +36,7 @@ mod trust;
 mod work;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -328,14 +328,11 @@ impl<S: Store> Node<S> {
         // What the node knows from before it came into a closed network does not count there.
         let (own, mut members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == me.id);
         members.retain(|member| config.credentials.is_none() == member.proof.is_none());
-        let mut disowned = BTreeSet::from_iter(members.iter().map(|member| member.id));
+        let stored = members.len();
         if let Some(credentials) = &config.credentials {
             members = members.into_iter().filter_map(|member| secret::still_admitted(&credentials.node, member)).collect();
         }
-        for member in &members {
-            disowned.remove(&member.id);
-        }
-        let expects_members = !disowned.is_empty() || config.credentials.as_ref().is_some_and(|own| !own.node.began_alone());
+        let expects_members = members.len() < stored || config.credentials.as_ref().is_some_and(|own| !own.node.began_alone());
         let network = config.credentials.as_ref().map(|credentials| credentials.node.network);
         let expelled =
             own.iter().find_map(|own| own.expulsion().filter(|expulsion| network.is_some_and(|network| expulsion.holds(network, own))));
@@ -365,7 +362,7 @@ impl<S: Store> Node<S> {
             callbacks: Callbacks::new(me.relays().to_vec(), now.instant),
             last_reachability: Reachability::Unknown,
             uncallable: Incidents::default(),
-            membership: Membership::new(me, members, hasher, now.instant).disowning(disowned),
+            membership: Membership::new(me, members, hasher, now.instant),
             contacts: Contacts::new(config.bootstraps, introduced, now.instant),
             uniqueness: Uniqueness::new(identity.incarnation),
             renounced: None,

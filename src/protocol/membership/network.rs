@@ -1,6 +1,5 @@
 //! The view of the members that the log gets.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
@@ -11,12 +10,9 @@ use crate::log::replica::Network;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
 
-impl Membership {
-    /// Makes these former members lose their votes at once, unless they are admitted again.
-    pub(crate) fn disowning(self, disowned: BTreeSet<NodeId>) -> Self {
-        Self { disowned, ..self }
-    }
-}
+/// A voter of a closed network that is no member loses its vote after this time. Either it was admitted only by a secret
+/// that has been replaced, or its claim is on its way, which takes less time.
+const STRANGER_GRACE: Duration = Duration::from_secs(5);
 
 impl Network for Membership {
     fn is_live(&self, node: NodeId) -> bool {
@@ -24,12 +20,13 @@ impl Network for Membership {
     }
 
     fn vacated_after(&self, node: NodeId) -> Option<Duration> {
-        if self.vacating.contains(&node) || self.disowned.contains(&node) && self.member(node).is_none() {
+        if self.vacating.contains(&node) {
             return Some(Duration::ZERO);
         }
-        let member = self.member(node).filter(|member| member.state == MemberState::Forgotten)?;
+        let Some(member) = self.member(node) else { return self.me.proof.is_some().then_some(STRANGER_GRACE) };
         // One that was expelled cannot come back, and one that was replaced will not.
-        Some(if member.is_expelled() || self.is_replaced(member) { Duration::ZERO } else { VOTER_GRACE })
+        let grace = || if member.is_expelled() || self.is_replaced(member) { Duration::ZERO } else { VOTER_GRACE };
+        (member.state == MemberState::Forgotten).then(grace)
     }
 
     fn has_met(&self, node: NodeId) -> bool {

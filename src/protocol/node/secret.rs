@@ -6,7 +6,8 @@
 //! 1. The old key counts only for outdated members that this node already knew. It admits nobody and expels nobody.
 //! 2. An admission by the new key replaces whatever was said of that member under the old one.
 //! 3. An outdated member gets no access key and no key of a certificate.
-//! 4. Without the old secret, outdated members are strangers, and the access keys that they knew are invalid.
+//! 4. Without the old secret, outdated members are strangers: they lose their votes, and the access keys that they knew
+//!    are invalid.
 
 use crate::model::admission::NodeCredentials;
 use crate::model::grant::IssuedKey;

@@ -2,6 +2,7 @@
 
 use crate::calls::PeerCall;
 use crate::io::{CallError, Input, Output, Refusal};
+use crate::log::replica::Network as _;
 use crate::model::admission::{Credentials, Enrolment, Invitation, OwnerKey};
 use crate::model::ids::NodeId;
 use crate::model::member::{Member, MemberState};
@@ -100,4 +101,10 @@ fn guests_outnumber_nobody() {
     call_newer(&mut node, FIRST_GUEST);
     call_newer(&mut node, FIRST_GUEST + 1);
     assert_eq!((node.acceptance(), node.status(NOW).unwrap().incompatible.len()), (Acceptance::Accepted, 2));
+}
+
+#[test]
+fn a_voter_that_this_node_has_never_known_loses_its_vote() {
+    let node = node(&[2]);
+    assert_eq!([2, 3].map(|number| node.membership.vacated_after(member(number).id).is_some()), [false, true]);
 }
