@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
@@ -30,6 +31,9 @@ pub(crate) const MAX_INLINE: u64 = 128 << 10;
 const MAX_VARIANTS: usize = 16;
 /// The number of locks among which the URLs are spread.
 const LOCKS: u64 = 256;
+/// Of so many entries that are read from the disk without blocking, one stays in memory. The popular ones soon do, and
+/// the others displace little.
+const READS_PER_ADMISSION: u64 = 16;
 
 /// A cached response.
 #[derive(Debug, Clone)]
@@ -100,6 +104,8 @@ pub(crate) struct Entries {
     store: Store,
     hot: quick_cache::sync::Cache<Id, Hot, Weight>,
     locks: Vec<Mutex<()>>,
+    /// Counts towards [`READS_PER_ADMISSION`].
+    reads: AtomicU64,
 }
 
 impl Body {
@@ -193,7 +199,7 @@ impl Entries {
         let disk = Arc::new(disk);
         store.share_space_with(Arc::<Disk>::clone(&disk));
         let hot = quick_cache::sync::Cache::with_weighter(memory / (16 << 10) + 1, memory as u64, Weight);
-        Arc::new(Self { disk, store, hot, locks: (0..LOCKS).map(|_| Mutex::default()).collect() })
+        Arc::new(Self { disk, store, hot, locks: (0..LOCKS).map(|_| Mutex::default()).collect(), reads: AtomicU64::new(0) })
     }
 
     /// How many bytes the cache may have on the disk.
@@ -288,7 +294,9 @@ impl Entries {
     /// Reads the entries of a URL from the disk, if that is possible without blocking.
     fn load_if_cached(&self, key: Id) -> Option<Variants> {
         let _lock = self.lock_of(key).try_lock()?;
-        self.remember(key, self.disk.get_if_cached(key)?)
+        let item = self.disk.get_if_cached(key)?;
+        let is_admitted = self.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(READS_PER_ADMISSION);
+        if is_admitted { self.remember(key, item) } else { decode(item) }
     }
 
     fn remember(&self, key: Id, item: Bytes) -> Option<Variants> {

@@ -21,7 +21,12 @@ const SCRIPTS: [&str; 6] = [".aspx/", ".cgi/", ".jsp/", ".php/", ".pl/", ".py/"]
 
 /// A pattern of paths. `*` and a segment such as `:name` match any text, and `/admin/*` also matches `/admin`.
 #[derive(Debug, Clone)]
-pub struct Glob(String);
+pub struct Glob {
+    pattern: String,
+    /// What every path that matches begins with. With `end`, it rules out most paths at little cost.
+    start: String,
+    end: String,
+}
 
 /// The ways in which servers may read a path. Each is in lowercase, and has no slash at its end.
 #[derive(Debug)]
@@ -38,7 +43,10 @@ impl Glob {
     pub fn new(text: &str) -> Self {
         let decoded = decode(text);
         let is_placeholder = |segment: &str| segment.strip_prefix(':').is_some_and(|name| !name.is_empty());
-        Self(join(decoded.split('/').map(|segment| if is_placeholder(segment) { "*" } else { segment })))
+        let pattern = join(decoded.split('/').map(|segment| if is_placeholder(segment) { "*" } else { segment }));
+        let start = pattern.split('*').next().unwrap_or_default().trim_end_matches('/').to_owned();
+        let end = pattern.rsplit('*').next().unwrap_or_default().to_owned();
+        Self { pattern, start, end }
     }
 
     /// Whether it matches the usual reading of a path.
@@ -52,7 +60,8 @@ impl Glob {
     }
 
     fn matches_text(&self, path: &str) -> bool {
-        matches_wildcards(&self.0, path) || self.0.strip_suffix("/*").is_some_and(|folder| matches_wildcards(folder, path))
+        let is_its_folder = || self.pattern.strip_suffix("/*").is_some_and(|folder| matches_wildcards(folder, path));
+        path.starts_with(&self.start) && path.ends_with(&self.end) && (matches_wildcards(&self.pattern, path) || is_its_folder())
     }
 }
 
