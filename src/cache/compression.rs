@@ -133,7 +133,9 @@ impl Coding {
         match self {
             Self::Brotli => {
                 let (quality, mut encoded) = (if plain.len() <= MAX_FOR_BEST { 11 } else { 5 }, Vec::new());
-                let parameters = brotli::enc::BrotliEncoderParams { quality, size_hint: plain.len(), ..Default::default() };
+                // The encoder's memory grows with its window, which need not be larger than the text.
+                let lgwin = (plain.len() + 16).next_power_of_two().ilog2().clamp(16, 22).cast_signed();
+                let parameters = brotli::enc::BrotliEncoderParams { quality, lgwin, size_hint: plain.len(), ..Default::default() };
                 brotli::BrotliCompress(&mut &*plain, &mut encoded, &parameters).map(|_| encoded)
             }
             Self::Gzip => {

@@ -32,7 +32,7 @@ const SHORT_REST: u64 = 4 << 20;
 /// How long a fill goes on without readers.
 const LINGER: Duration = Duration::from_secs(3);
 /// The memory in which fills collect their slices, in bytes. Beyond a client's share of it, bodies are only passed on.
-const STORING: usize = 160 << 20;
+const STORING: usize = 96 << 20;
 
 /// The fills of a node, by the ids of their bodies.
 pub(crate) struct Fills {
