@@ -167,6 +167,12 @@ export const placement = {
   uses: (guest, uses, gives) => `Guest owner ${guest} contributes ${gives} and uses ${uses}`,
 };
 
+export const disks = {
+  title: 'Disks of this node', path: 'Path', state: 'State', files: 'Files', used: 'Used', free: 'Free', unknown: '–',
+  states: { online: 'online', emptying: 'being emptied', offline: 'offline', unmarked: 'not in use' },
+  trouble: (path, state, why) => `${path} is ${state}: ${why}. “gossip-cdn doctor” says what to do.`,
+};
+
 export const spread = {
   on: (here, all) => `on ${here} of ${plural(all, 'node', 'nodes')}`,
   asking: 'counting copies…',

@@ -204,6 +204,17 @@ tests:
           - {labels: '{alertname="GossipCdnStoreFailing", instance="a"}', value: 1}
           - {labels: '{alertname="GossipCdnObjectStoreFailing", instance="b"}', value: 1}
 
+  - name: a further disk that stays unusable fires
+    interval: 1m
+    input_series:
+      - {series: 'gossip_cdn_payload_disks_unusable{job="gossip-cdn", instance="a"}', values: 1x5}
+      - {series: 'gossip_cdn_payload_disks_unusable{job="gossip-cdn", instance="b"}', values: 1 1 0 0 0 0}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="GossipCdnDiskOffline", instance="a"}', value: 1}
+
   - name: a disk that is full fires, but not if the cache fills it
     interval: 1m
     input_series:
@@ -211,12 +222,12 @@ tests:
       - {series: 'gossip_cdn_disk_free_bytes{job="gossip-cdn", instance="a"}', values: 17x15}
       - {series: 'gossip_cdn_disk_reserve_bytes{job="gossip-cdn", instance="a"}', values: 5x15}
       - {series: 'gossip_cdn_disk_headroom_bytes{job="gossip-cdn", instance="a"}', values: 5x15}
-      - {series: 'gossip_cdn_cache_bytes{job="gossip-cdn", instance="a"}', values: 0x15}
+      - {series: 'gossip_cdn_disk_cache_bytes{job="gossip-cdn", instance="a"}', values: 0x15}
       - {series: 'gossip_cdn_disk_size_bytes{job="gossip-cdn", instance="b"}', values: 100x15}
       - {series: 'gossip_cdn_disk_free_bytes{job="gossip-cdn", instance="b"}', values: 17x15}
       - {series: 'gossip_cdn_disk_reserve_bytes{job="gossip-cdn", instance="b"}', values: 5x15}
       - {series: 'gossip_cdn_disk_headroom_bytes{job="gossip-cdn", instance="b"}', values: 5x15}
-      - {series: 'gossip_cdn_cache_bytes{job="gossip-cdn", instance="b"}', values: 50x15}
+      - {series: 'gossip_cdn_disk_cache_bytes{job="gossip-cdn", instance="b"}', values: 50x15}
     promql_expr_test:
       - {expr: *firing, eval_time: 14m, exp_samples: []}
       - expr: *firing

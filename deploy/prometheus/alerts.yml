@@ -129,6 +129,14 @@ groups:
           summary: '{{ $labels.instance }} cannot write to its disk'
           description: The log of the node shows the error. Writes resume by themselves when the disk works again.
 
+      - alert: GossipCdnDiskOffline
+        expr: gossip_cdn_payload_disks_unusable > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot use one of its disks'
+          description: Its files are fetched from other nodes. Run `gossip-cdn doctor` there for the cause.
+
       - alert: GossipCdnObjectStoreFailing
         expr: gossip_cdn_object_store_failing == 1
         for: 10m
@@ -141,7 +149,7 @@ groups:
       - alert: GossipCdnDiskAlmostFull
         expr: >-
           (
-            gossip_cdn_disk_free_bytes + gossip_cdn_cache_bytes
+            gossip_cdn_disk_free_bytes + gossip_cdn_disk_cache_bytes
             - gossip_cdn_disk_reserve_bytes - gossip_cdn_disk_headroom_bytes
           ) / gossip_cdn_disk_size_bytes < 0.1
         for: 15m

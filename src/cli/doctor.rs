@@ -139,6 +139,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     let placement = placement.as_ref();
     let mut findings =
         vec![version(&status), storage::disk(status.disk.as_ref()), storage::damage(&status.damage), storage::copies(placement)];
+    findings.extend(status.disks.0.iter().map(|(path, disk)| storage::further_disk(path, disk)));
     findings.extend(storage::damaged_records(&status));
     findings.extend(storage::corrected_bits(&status.damage));
     findings.extend(storage::rebuilt_indexes(&status.damage));

@@ -21,7 +21,8 @@ const BRIEF_WAIT: Duration = Duration::from_secs(10);
 const MAX_WAIT: Duration = Duration::from_mins(10);
 
 /// What to do about lost files.
-pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup as an additional node, replace them with older \
+pub(crate) const REPLACE_LOST: &str = "mount any disk that is offline; if that does not help, upload the files again, restore \
+                                       a backup as an additional node, replace them with older \
                                        versions by `gossip-cdn data salvage`, or delete them with `gossip-cdn rm ID`";
 
 /// Which files to list.

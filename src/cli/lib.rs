@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `credentials`, `login` | which node is called, which key is sent, and saved keys |
 //! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets and sites |
-//! | `network`, `doctor`, `placement` | members, diagnosis, replication settings |
+//! | `network`, `doctor`, `placement`, `disks` | members, diagnosis, replication settings, the disks of a node |
 //! | `health`, `recover` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
 //! | `secret`, `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
@@ -20,6 +20,7 @@ mod access_keys;
 mod backup;
 mod bucket;
 mod credentials;
+mod disks;
 mod doctor;
 mod error;
 mod get;
@@ -148,6 +149,9 @@ pub enum ClientCommand {
     /// Set the number of copies, verify stored data, and recover from losses
     #[command(subcommand, after_help = "Example: gossip-cdn data settings copies=2")]
     Data(DataCommand),
+    /// List, add and remove the disks of a node
+    #[command(subcommand, after_help = "Example: gossip-cdn disk add /mnt/disk4")]
+    Disk(disks::DiskCommand),
 }
 
 /// The subcommands of `blob`.
@@ -259,6 +263,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Data(DataCommand::Settings(arguments)) => placement::settings(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Drain(arguments)) => placement::drain(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Scrub(arguments)) => scrub::run(&screen, arguments).await,
+        ClientCommand::Disk(command) => disks::run(&screen, command).await,
         ClientCommand::Login(arguments) => login::login(&screen, arguments).await,
         ClientCommand::Logout(arguments) => login::logout(&screen, arguments),
         ClientCommand::Share(arguments) => shares::share(&screen, arguments).await,

@@ -27,7 +27,7 @@ const SHORTEST_PREFIX: usize = 4;
 /// Moves the cursor home and clears what is below it.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
-/// What `status` shows without `--all`, besides the origins and their hit rates.
+/// What `status` shows without `--all`, besides the origins, their hit rates, and the states of the disks.
 const BRIEF: [&str; 14] = [
     "name",
     "address",
@@ -115,7 +115,8 @@ pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
         let is_of_origin = |name: &str| {
             name.starts_with("cache.origins.") && (name.ends_with(".hit_rate") || name.contains(".urls") || name.contains(".down"))
         };
-        rows.retain(|row| row.first().is_some_and(|name| BRIEF.contains(&name.as_str()) || is_of_origin(name)));
+        let is_of_disk = |name: &str| name.starts_with("disks.") && name.ends_with(".state");
+        rows.retain(|row| row.first().is_some_and(|name| BRIEF.contains(&name.as_str()) || is_of_origin(name) || is_of_disk(name)));
     }
     screen.raw(&if arguments.json { format!("{status}\n") } else { table(&rows) })?;
     Ok(Tally::default())

@@ -19,7 +19,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
     ("Web sites and caches", &["publish", "site", "purge"]),
     ("Access", &["login", "logout", "key", "secret", "invite"]),
-    ("Operation", &["doctor", "status", "ready", "member", "data", "backup", "restore"]),
+    ("Operation", &["doctor", "status", "ready", "member", "disk", "data", "backup", "restore"]),
     ("Other commands", &["message", "completions"]),
 ];
 

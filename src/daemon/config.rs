@@ -7,6 +7,7 @@
 //! 3. Keys in the file are the flag names, with `_` instead of `-`. A repeatable flag is a list in the file.
 
 mod demo;
+mod disks;
 mod flags;
 mod hosts;
 mod join;
@@ -173,6 +174,8 @@ pub struct NodeConfig {
     pub reserve: Reserve,
     /// Most bytes of payloads; if `None`, only the disk limits them.
     pub space: Option<u64>,
+    /// The disks that take the large files from the data folder.
+    pub disks: Vec<gossip_cdn_store::DiskSetting>,
     /// The object store behind the disk.
     pub remote_tier: Option<RemoteTierConfig>,
     /// How the node takes part in placement.
@@ -279,6 +282,7 @@ impl NodeConfig {
             },
             reserve: flags.reserve.or(file.reserve).map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
             space: flags.space.or(file.space).map(|size| size.0),
+            disks: disks::read(&stronger(flags.disk, file.disk), remote_tier.is_some())?,
             remote_tier,
             placement: PlacementConfig {
                 copies: flags.copies.or(file.copies).or(Some(CopyCount::USUAL)),

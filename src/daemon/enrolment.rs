@@ -12,7 +12,9 @@
 //!    itself.
 //! 3. Only `--closed` and an invitation move a folder out of an open network. A root key does not, because it may be in
 //!    the environment by accident, and the move cannot be undone.
+//! 4. A folder does not count as new for founding if the node's disks have files (`disks`).
 
+mod disks;
 mod founding;
 pub(crate) mod newcomer;
 mod repair;
@@ -28,7 +30,7 @@ use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Member, NetworkId};
 use gossip_cdn_runtime::peers::public_invitation;
-use gossip_cdn_store::{Identity, OpenError, Options, Store, Writer, set_aside};
+use gossip_cdn_store::{Identity, OpenError, Options, Owner, Store, Writer, set_aside};
 use tokio::task::spawn_blocking;
 
 use self::founding::Joining;
@@ -67,16 +69,23 @@ pub(super) async fn open(
         opened => opened,
     }?;
     check_credentials(config, &opened.0.identity()).await?;
+    disks::attach(config, &opened.0).await?;
     Ok(opened)
 }
 
 impl Opening<'_> {
     async fn open(&mut self) -> Result<(Store, Writer), StartError> {
         let config = self.config;
+        let earlier = self.earlier_owner().await?;
         let entry = match &config.secrets {
-            Some(secrets) => Some(self.entry_with_secret(secrets).await?),
+            Some(secrets) => Some(self.entry_with_secret(secrets, earlier.as_ref()).await?),
             None => entry(config, Store::is_new(self.dir)).await?,
         };
+        let founds =
+            entry.as_ref().map_or(config.found || config.named_bootstraps().is_empty(), |entry| matches!(entry, Enrolment::Found(_)));
+        if founds && earlier.is_some() {
+            return Err(disks::refusal_to_found());
+        }
         let options = Options {
             cluster: config.cluster.clone(),
             cache_bytes: config.cache_bytes,
@@ -96,7 +105,7 @@ impl Opening<'_> {
         Ok(opened)
     }
 
-    async fn entry_with_secret(&mut self, secrets: &Secrets) -> Result<Enrolment, StartError> {
+    async fn entry_with_secret(&mut self, secrets: &Secrets, earlier: Option<&Owner>) -> Result<Enrolment, StartError> {
         let (secret, has_peers) = (secrets.current.clone(), !self.config.peers.is_empty());
         let is_new = Store::is_new(self.dir) || Joining::is_under_way(self.dir);
         let in_network = |network| Some(Plan { network, voters: Vec::new() });
@@ -105,12 +114,16 @@ impl Opening<'_> {
                 return Err(StartError::Config("the secret of a guest needs --peers: set the list that `gossip-cdn secret` prints".into()));
             }
             Some(network) => (in_network(network), Vec::new()),
+            None if earlier.is_some_and(|owner| !has_peers || owner.network.is_none()) => return Err(disks::refusal_to_found()),
             None if !has_peers => (in_network(new_network_id()?), Vec::new()),
             None if !is_new => (None, Vec::new()),
             None => {
                 let mut joining = Joining::resume(self.dir, self.fresh_key)?;
-                let (plan, entrances) = self.find_network(&mut joining, &secret).await?;
                 self.fresh_key = joining.key;
+                let (plan, entrances) = match earlier.and_then(|owner| owner.network) {
+                    Some(network) => self.await_network(network, &secret).await?,
+                    None => self.find_network(&mut joining, &secret).await?,
+                };
                 if plan.voters.is_empty() {
                     newcomer::mark(self.dir)?;
                 }

@@ -8,6 +8,8 @@ use actix_web::dev::ServerHandle;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::uri::Authority;
 use actix_web::{App, HttpRequest, HttpResponse, web};
+use gossip_cdn_http::CertificateExpiry;
+use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::serve;
 use gossip_cdn_server::transport::is_https;
@@ -60,4 +62,9 @@ pub(super) fn redirect_from(address: SocketAddr, port: u16) -> std::io::Result<S
     let handle = server.handle();
     actix_rt::spawn(server);
     Ok(handle)
+}
+
+/// Tells when the certificate for clients expires, wherever it comes from.
+pub(crate) fn certificate_expiry(certificate: Option<Arc<Certificate>>, renewed: Option<Arc<Certificates>>) -> CertificateExpiry {
+    Box::new(move || certificate.as_deref().map(Certificate::expiry).or_else(|| renewed.as_ref()?.expiry()))
 }

@@ -54,6 +54,7 @@ use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
+use gossip_cdn_service::admin::disks::release_inherited_files;
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::jobs::{JobStates, expire, expire_covered_payloads, expire_multipart_uploads};
 use gossip_cdn_service::shutdown::Shutdown;
@@ -343,7 +344,7 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     let jobs = Jobs::new(arbiters[0].handle());
     remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
     jobs.spawn("transfers", move || transfer_worker.run());
-    let scrub = spawn_store_jobs(&jobs, &store, &config)?;
+    let scrub = spawn_store_jobs(&jobs, &store, &handle, &config)?;
     let core = core_config(&config, &store.identity(), advertised.url.clone(), lan.is_some(), (&dir, restored.as_ref()));
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
@@ -417,14 +418,16 @@ fn spawn_seeds(jobs: &Jobs, config: &NodeConfig, store: &Store, driver: &Handle,
     jobs.spawn("peers", move || seeds.run(Greeter::new(&key, head, network.key)));
 }
 
-/// Starts the background jobs that need only the store. Returns the handle of the scrub.
-fn spawn_store_jobs(jobs: &Jobs, store: &Store, config: &NodeConfig) -> Result<Scrub, StartError> {
+/// Starts the background jobs of the store. Returns the handle of the scrub.
+fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeConfig) -> Result<Scrub, StartError> {
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     jobs.spawn("scrub", move || scrubber.run());
     let trimmer = Trimmer::new(store.clone());
     jobs.spawn("trim", move || trimmer.run());
     let watched = store.clone();
-    jobs.spawn("payload-files", move || watched.watch_payload_files());
+    jobs.spawn("payload-files", move || watched.watch_disks());
+    let (inheriting, driver) = (store.clone(), driver.clone());
+    jobs.spawn("inherited-files", move || release_inherited_files(inheriting, driver));
     let expiring = store.clone();
     jobs.spawn("overwritten-payloads", move || expire_covered_payloads(expiring));
     Ok(scrub)
@@ -628,7 +631,7 @@ fn serve(
     let relay = Relay::new(driver.clone(), config.relay_rate);
     let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
     actix_rt::spawn(keep_standbys(own_key(store), driver.routes().clone(), relayed));
-    let state = Data::new(http::State::new(scrub, jobs, relay, certificate_expiry(certificate.clone(), renewed.clone())));
+    let state = Data::new(http::State::new(scrub, jobs, relay, https::certificate_expiry(certificate.clone(), renewed.clone())));
     let peers = Data::new(PeerContext::new(
         store.clone(),
         driver.clone(),
@@ -685,11 +688,6 @@ fn serve(
     let handle = server.handle();
     actix_rt::spawn(server);
     Ok((handle, streams, own_service, sites))
-}
-
-/// Tells when the certificate for clients expires, wherever it comes from.
-fn certificate_expiry(certificate: Option<Arc<Certificate>>, renewed: Option<Arc<Certificates>>) -> http::CertificateExpiry {
-    Box::new(move || certificate.as_deref().map(Certificate::expiry).or_else(|| renewed.as_ref()?.expiry()))
 }
 
 /// This machine's own wall clock, for the scrub and for certificates.

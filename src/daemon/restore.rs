@@ -20,8 +20,10 @@ use gossip_cdn_protocol::log::disk::LogStore as _;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
 use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PREVIOUS, piece_path};
 use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::status::disks::DiskArgument;
+use gossip_cdn_service::admin::disks::setting;
 use gossip_cdn_service::auth::LinkAliases;
-use gossip_cdn_store::{Imported, OpenError, Restoration, Snapshot, Store};
+use gossip_cdn_store::{DiskSetting, Imported, OpenError, Restoration, Snapshot, Store};
 
 use self::marker::Marker;
 use crate::archive;
@@ -35,6 +37,9 @@ pub struct RestoreArgs {
     /// Data folder of the restored node; it must be new or empty
     #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA")]
     data: PathBuf,
+    /// Put the large files on this disk, as the node's --disk does; may be given several times
+    #[arg(long, value_name = "PATH[=SIZE]", conflicts_with = "in_place")]
+    disk: Vec<DiskArgument>,
     /// Restore only the contents that the node itself stored, and not those that the backup has from other nodes
     #[arg(long, conflicts_with = "in_place")]
     local: bool,
@@ -76,13 +81,14 @@ pub struct Restored {
 }
 
 /// Prepares the data folder. Blocks.
-pub fn restore(RestoreArgs { backup, data, local, previous, .. }: RestoreArgs) -> Result<Restored, RestoreError> {
+pub fn restore(RestoreArgs { backup, data, disk, local, previous, .. }: RestoreArgs) -> Result<Restored, RestoreError> {
     if is_backup(&data) {
         return Err(RestoreError::Usage(format!("{} is a backup; choose a new folder with --data", data.display())));
     }
     let (restoration, old_id, mut notes, damaged) = match backup {
         Some(backup) => {
-            let (restoration, Manifest { node, name, time, unreadable, .. }, imported) = import(&backup, &data, local, previous)?;
+            let (restoration, Manifest { node, name, time, unreadable, .. }, imported) =
+                import(&backup, (&data, &Vec::from_iter(disk.iter().map(setting))), local, previous)?;
             let mut notes = vec![format!("read the backup of {name} (node {node}) from {time}")];
             if unreadable > 0 && !previous && backup.join(PREVIOUS).exists() {
                 notes.push("that backup is incomplete; --previous restores an earlier one".to_owned());
@@ -122,7 +128,12 @@ pub(crate) fn is_backup(dir: &Path) -> bool {
     dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
 }
 
-fn import(backup: &Path, data: &Path, is_local: bool, is_previous: bool) -> Result<(Restoration, Manifest, Imported), RestoreError> {
+fn import(
+    backup: &Path,
+    (data, disks): (&Path, &[DiskSetting]),
+    is_local: bool,
+    is_previous: bool,
+) -> Result<(Restoration, Manifest, Imported), RestoreError> {
     let unreadable = |error| RestoreError::Backup(backup.to_owned(), error);
     let _lock = lock(backup)?;
     let manifest = read_manifest(backup, is_previous)?;
@@ -133,7 +144,7 @@ fn import(backup: &Path, data: &Path, is_local: bool, is_previous: bool) -> Resu
         opened => opened.map(Some).map_err(|error| io::Error::other(unreadable(error))),
     };
     let (restoration, imported) =
-        Restoration::of_dump(data, &manifest.cluster, clock::entropy()?, BufReader::new(dump), &source, is_local)?;
+        Restoration::of_dump((data, disks), &manifest.cluster, clock::entropy()?, BufReader::new(dump), &source, is_local)?;
     LinkAliases::import(data, &manifest.link_aliases)?;
     Ok((restoration, manifest, imported))
 }

@@ -61,8 +61,8 @@ use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
 use self::admin::{
-    access_keys, admin_key, backup, events, health, invitations, members, metrics, network, placement, readiness, recovery, salvage, scrub,
-    sites, status,
+    access_keys, admin_key, backup, disks, events, health, invitations, members, metrics, network, placement, readiness, recovery, salvage,
+    scrub, sites, status,
 };
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::objects;
@@ -157,6 +157,9 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(sites::explain);
     routes.add(placement::placement);
     routes.add(placement::change_placement);
+    routes.add(disks::list_disks);
+    routes.add(disks::add_disk);
+    routes.add(disks::remove_disk);
     routes.add(health::health);
     routes.add(health::at_risk);
     routes.add(salvage::salvage);

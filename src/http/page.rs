@@ -38,6 +38,7 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "files/drop.js" "files/file.js" "files/folder.js" "files/home.js" "files/lists.js" "files/preview.js" "files/risk.js"
     "files/selection.js" "files/share.js" "files/spread.js" "files/thumbnail.js" "files/transfer.js" "files/uploads.js"
     "files/versions.js" "format.js" "gallery.js" "icon.svg" "keys.js" "live.js" "network/changes.js" "network/map.js"
+    "network/disks.js"
     "network/marks.js" "network/members.js" "network/messages.js" "network/network.js" "network/placement.js" "node.js" "notices.js"
     "page.css" "rights.js" "signin.js" "sites.js" "texts.js"));
 

@@ -1,5 +1,7 @@
 //! Response types of `GET /status` and `POST /scrub`.
 
+pub mod disks;
+
 use std::collections::BTreeMap;
 
 use gossip_cdn_model::Reachability;
@@ -106,6 +108,9 @@ pub struct StatusResponse {
     pub misbehaviour: Vec<Misbehaved>,
     /// Free space on the disk that contains the data folder, or null if the operating system does not report it.
     pub disk: Option<Disk>,
+    /// The disks besides the data folder.
+    #[serde(default)]
+    pub disks: disks::DisksResponse,
 }
 
 /// The state of a background job.

@@ -5,10 +5,12 @@
 //! | `status`, `snapshot` | the status document; the numbers behind the metrics and the console |
 //! | `map`, `changes` | the network map; the live changes |
 //! | `members` | listing, introducing, forgetting and draining members |
+//! | [`disks`] | listing, adding and removing the disks of this node |
 //! | `invitations` | who belongs to a closed network: invitations, expulsions |
 //! | `secret` | the settings that all nodes of an owner need |
 
 mod changes;
+pub mod disks;
 mod invitations;
 mod map;
 mod members;

@@ -243,7 +243,8 @@ impl Error {
             Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no copy of the file and no disk space to fetch one; download it from another node.".into()),
             Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file and cannot reach a node that has one; try again later. `gossip-cdn ls --lost` lists the \
                  files that no live node has.".into()),
-            Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. Upload it again, or delete it. \
+            Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. Unless it is on a disk that is offline, \
+                 upload it again, or delete it. \
                  `gossip-cdn ls --lost` lists all such files, and `gossip-cdn data salvage` looks for their older versions.".into()),
             Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
@@ -266,6 +267,9 @@ impl Error {
             Self::Quota(code, why) => (K::QuotaExceeded, *code, why.clone()),
             Self::Disk(error) if matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)) => {
                 (K::Unavailable(5), "too-many-open-files", "This node has reached the system's limit of open files; try again later.".into())
+            }
+            Self::Disk(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                (K::Unavailable(5), "disk-offline", "This node cannot use its disk at the moment. Try again, or use another node.".into())
             }
             Self::Disk(_) => (K::Internal, "storage", "A disk operation failed on this node. For details, search the node's log for the request id.".into()),
         }

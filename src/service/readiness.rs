@@ -15,6 +15,7 @@ use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_store::Store;
 
 pub use self::gate::Gate;
+pub(crate) use self::gate::until;
 pub(crate) use self::links::Links;
 pub use self::newcomer::settle_in;
 pub use self::restored::{confirm, forget_predecessors};

@@ -8,6 +8,8 @@ use gossip_cdn_protocol::model::item::StateHash;
 use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names};
 use redb::Error;
 
+use crate::INLINE_MAX;
+use crate::disks::{DiskId, Location};
 use crate::tables::{self, KeyBytes, encoding};
 use crate::view::View;
 
@@ -15,6 +17,17 @@ impl View {
     pub(crate) fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, Error> {
         let Some(size) = self.get(tables::PAYLOADS, &hash.0)? else { return Ok(None) };
         Ok(Some(LocalCopy { size: size.value(), is_kept: !self.has(tables::CACHE, &hash.0)? }))
+    }
+
+    /// The size and the location of a payload that is here and is not small. The remote tier may have taken its file.
+    pub(crate) fn file(&self, hash: ContentHash) -> Result<Option<(u64, Location)>, Error> {
+        let size = self.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()).filter(|size| *size > INLINE_MAX as u64);
+        size.map(|size| Ok((size, self.location(hash)?))).transpose()
+    }
+
+    pub(crate) fn location(&self, hash: ContentHash) -> Result<Location, Error> {
+        let row = self.get(tables::LOCATIONS, &hash.0)?.map(|row| row.value());
+        Ok(row.map(|(disk, serial)| Location { disk: DiskId(disk), serial }).unwrap_or_default())
     }
 
     /// Whether an undecided write has pinned a payload.

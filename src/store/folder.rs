@@ -7,8 +7,9 @@
 //! DIR/store.redb     the database: records, small payloads, members, messages, the node's private key
 //! DIR/store.sums     a checksum for each block of the database
 //! DIR/journal        the write-ahead log: commits that are not yet durable in store.redb
-//! DIR/payloads/ab/   large payloads by the first byte of their hash: <hash>, and <hash>.obao (Merkle tree) above 1 MiB
-//! DIR/partial/       partly transferred payloads: <hash>.<size>.<n>, each with its Merkle tree
+//! DIR/payloads/      large payloads, unless the node has further disks: see [`crate::disks::shelves`]
+//! DIR/partial/       partly transferred payloads
+//! DIR/disks.json     the further disks, if the node ever had any
 //! DIR/uploads/       the parts of multipart uploads
 //! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
 //! DIR/cache/         the HTTP cache in front of origins, and its purges; not managed by the store
@@ -21,32 +22,31 @@
 //! ```
 //!
 //! 1. A folder of another cluster or of an unsupported format is refused before anything is written to it.
-//! 2. Files get their final names atomically: fsync of the file, rename, fsync of the directory ([`Folder::place`]).
-//! 3. A new database is created in `tmp/` and renamed when it is complete, so a crash during the first start is
+//! 2. A new database is created in `tmp/` and renamed when it is complete, so a crash during the first start is
 //!    harmless.
 
 pub mod checked_json;
-mod direct;
 pub(super) mod faults;
 pub mod set_aside;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use faults::{Faults, Operation};
+use faults::Faults;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
 use crate::database::checked::sums_path;
+use crate::disks::disk::Disk;
+use crate::disks::shelves::{Shelf, remove};
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 13;
+pub(super) const FORMAT: u32 = 14;
+const FORMAT_FILE: &str = "store.json";
 
 /// Why a store does not open.
 #[derive(Debug, thiserror::Error)]
@@ -145,8 +145,8 @@ struct FormatFile {
 /// A data folder, locked until this value is dropped.
 pub(super) struct Folder {
     pub(super) dir: PathBuf,
-    /// Numbers temporary files, so that no two share a name.
-    next: AtomicU64,
+    /// The folder as a place for payload files.
+    pub(super) disk: Arc<Disk>,
     pub(super) faults: Faults,
     /// Closing this file releases the lock.
     _lock: File,
@@ -166,10 +166,8 @@ impl Folder {
         }
         // Check again: another process may have written a format file between the first check and the lock.
         let has_format_file = check(dir, cluster)?;
-        let folder = Self { dir: dir.to_owned(), next: AtomicU64::new(0), faults, _lock: lock };
-        at(dir, folder.empty_tmp())?;
-        at(dir, folder.make_payload_dirs())?;
-        at(dir, make_dir(&folder.dir.join("partial")))?;
+        let folder = Self { dir: dir.to_owned(), disk: Disk::of_folder(dir, faults.clone()), faults, _lock: lock };
+        at(dir, folder.disk.prepare())?;
         at(dir, make_dir(&folder.uploads()))?;
         if !has_format_file {
             at(dir, folder.write_format_file(cluster))?;
@@ -209,47 +207,6 @@ impl Folder {
         remove(&self.database()).and_then(|()| remove(&self.journal()))
     }
 
-    /// The path of a large payload's file.
-    pub(super) fn payload(&self, hash: ContentHash) -> PathBuf {
-        self.payload_dir(hash).join(hash.to_string())
-    }
-
-    /// The path of a large payload's tree.
-    pub(super) fn outboard(&self, hash: ContentHash) -> PathBuf {
-        self.payload_dir(hash).join(format!("{hash}.obao"))
-    }
-
-    fn payload_dir(&self, hash: ContentHash) -> PathBuf {
-        self.shelf_dir(hash.0[0])
-    }
-
-    fn shelf_dir(&self, byte: u8) -> PathBuf {
-        self.payloads().join(format!("{byte:02x}"))
-    }
-
-    /// The folder of large payloads.
-    pub(super) fn payloads(&self) -> PathBuf {
-        self.dir.join("payloads")
-    }
-
-    /// Lists the subfolder of the payloads whose hashes begin with `byte`. One that is gone is empty.
-    pub(super) fn shelf(&self, byte: u8) -> io::Result<Shelf> {
-        let mut shelf = Shelf::default();
-        let entries = match fs::read_dir(self.shelf_dir(byte)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(shelf),
-            entries => entries?,
-        };
-        for entry in entries {
-            let name = entry?.file_name();
-            let name = name.to_str().unwrap_or_default();
-            match name.strip_suffix(".obao") {
-                Some(stem) => shelf.trees.extend(stem.parse::<ContentHash>()),
-                None => shelf.files.extend(name.parse::<ContentHash>()),
-            }
-        }
-        Ok(shelf)
-    }
-
     /// The folder of multipart uploads.
     pub(super) fn uploads(&self) -> PathBuf {
         self.dir.join("uploads")
@@ -257,143 +214,25 @@ impl Folder {
 
     /// Removes a folder of it, durably. The folder goes to `tmp/` first, so that no late part can arrive in it.
     pub(super) fn remove_upload(&self, dir: &Path) -> io::Result<()> {
-        let gone = self.free_temporary();
+        let gone = self.disk.free_temporary();
         fs::rename(dir, &gone)?;
         sync_dir(&self.uploads())?;
         fs::remove_dir_all(gone)
     }
 
-    /// A new file in `tmp/`.
-    pub(super) fn temporary(&self) -> io::Result<TempFile> {
-        let path = self.free_temporary();
-        let file = Arc::new(OpenOptions::new().read(true).write(true).create_new(true).open(&path)?);
-        Ok(TempFile { path, file, stays: AtomicBool::new(false) })
-    }
-
-    /// A second name in `tmp/` for the file at `original`.
-    pub(super) fn link(&self, original: &Path) -> io::Result<TempFile> {
-        let (file, path) = (Arc::new(OpenOptions::new().write(true).open(original)?), self.free_temporary());
-        fs::hard_link(original, &path)?;
-        Ok(TempFile { path, file, stays: AtomicBool::new(false) })
-    }
-
-    fn free_temporary(&self) -> PathBuf {
-        self.dir.join("tmp").join(self.next.fetch_add(1, Ordering::Relaxed).to_string())
-    }
-
-    /// New files in `partial/` for a payload and its tree. They outlive a crash and a drop, until they are discarded.
-    pub(super) fn partial(&self, hash: ContentHash, size: u64) -> io::Result<(TempFile, TempFile)> {
-        self.open_partial(&self.free_partial(hash, size))
-    }
-
-    /// A free name in `partial/`. Earlier runs began to count at the same number.
-    fn free_partial(&self, hash: ContentHash, size: u64) -> Partial {
-        loop {
-            let number = self.next.fetch_add(1, Ordering::Relaxed);
-            let path = self.dir.join("partial").join(format!("{hash}.{size}.{number}"));
-            if !path.exists() {
-                return Partial { size, path };
-            }
-        }
-    }
-
-    /// Turns a damaged payload into an unfinished one, so that its good parts need not be fetched again. Open readers
-    /// can read on.
-    pub(super) fn set_aside(&self, hash: ContentHash, size: u64) -> io::Result<Partial> {
-        let partial = self.free_partial(hash, size);
-        match fs::rename(self.outboard(hash), outboard_of(&partial.path)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => drop(File::create(outboard_of(&partial.path))?),
-            renamed => renamed?,
-        }
-        fs::rename(self.payload(hash), &partial.path)?;
-        Ok(partial)
-    }
-
-    /// Opens files that [`Self::partials`] found, or creates them.
-    pub(super) fn open_partial(&self, left: &Partial) -> io::Result<(TempFile, TempFile)> {
-        let open = |path: PathBuf| {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
-            Ok::<_, io::Error>(TempFile { path, file: Arc::new(file), stays: AtomicBool::new(true) })
-        };
-        Ok((open(left.path.clone())?, open(outboard_of(&left.path))?))
-    }
-
-    /// Finds the unfinished payloads of earlier runs for which `missing` returns true, one for each hash. Removes
-    /// everything else in `partial/`.
-    pub(super) fn partials<E: From<io::Error>>(
-        &self,
-        missing: impl Fn(ContentHash) -> Result<bool, E>,
-    ) -> Result<BTreeMap<ContentHash, Partial>, E> {
-        let mut left = BTreeMap::new();
-        let entries = fs::read_dir(self.dir.join("partial"))?;
-        let mut paths: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-        paths.sort_unstable();
-        for path in &paths {
-            if let Some((hash, size)) = partial_name(path)
-                && outboard_of(path).exists()
-                && missing(hash)?
-            {
-                left.entry(hash).or_insert(Partial { size, path: path.clone() });
-            }
-        }
-        for path in &paths {
-            let kept = left.values().any(|partial| *path == partial.path || *path == outboard_of(&partial.path));
-            if !kept {
-                remove(path)?;
-            }
-        }
-        Ok(left)
-    }
-
-    /// Writes bytes of a client's payload at `offset`.
-    pub(super) fn write(&self, TempFile { file, .. }: &TempFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.faults.inject(file, Operation::Write(offset, bytes))?;
-        direct::write(file, offset, bytes)
-    }
-
-    /// Gives a payload, and its tree if it has one, their final names. Both are durable when this returns.
-    pub(super) fn place(&self, hash: ContentHash, data: &TempFile, outboard: Option<&TempFile>) -> io::Result<()> {
-        for TempFile { file, .. } in std::iter::once(data).chain(outboard) {
-            self.faults.inject(file, Operation::Sync)?;
-            file.sync_data()?;
-        }
-        // Place the tree first, so that a payload file never exists without its tree.
-        if let Some(outboard) = outboard {
-            outboard.place(&self.outboard(hash))?;
-        }
-        data.place(&self.payload(hash))?;
-        sync_dir(&self.payload_dir(hash))
-    }
-
-    /// Makes a file durable that already has its final name, and gives it its tree if it has one.
-    pub(super) fn adopt(&self, hash: ContentHash, data: &File, outboard: Option<&TempFile>) -> io::Result<()> {
-        data.sync_data()?;
-        if let Some(outboard) = outboard {
-            outboard.file.sync_data()?;
-            outboard.place(&self.outboard(hash))?;
-        }
-        sync_dir(&self.payload_dir(hash))
-    }
-
-    /// Removes a large payload. Open readers can read on.
-    pub(super) fn remove(&self, hash: ContentHash) -> io::Result<()> {
-        remove(&self.payload(hash))?;
-        remove(&self.outboard(hash))
-    }
-
     /// Removes the file of an offloaded payload. Its tree stays.
     pub(super) fn shed(&self, hash: ContentHash) -> io::Result<()> {
-        remove(&self.payload(hash))
+        remove(&self.disk.payload(hash))
     }
 
     /// Removes the payload files for which `known` returns false.
     pub(super) fn sweep<E: From<io::Error>>(&self, known: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for byte in 0..=u8::MAX {
-            let Shelf { files, trees } = self.shelf(byte)?;
+            let Shelf { files, trees } = self.disk.shelf(byte)?;
             for hash in files.union(&trees) {
                 if !known(*hash)? {
                     tracing::debug!(%hash, "removing a payload file that is not in the database");
-                    self.remove(*hash)?;
+                    self.disk.remove(*hash, 0);
                 }
             }
         }
@@ -402,7 +241,7 @@ impl Folder {
 
     /// Whether there is any payload file.
     pub(super) fn has_payloads(&self) -> io::Result<bool> {
-        for shelf in fs::read_dir(self.payloads())? {
+        for shelf in fs::read_dir(self.disk.payloads())? {
             if fs::read_dir(shelf?.path())?.next().is_some() {
                 return Ok(true);
             }
@@ -410,38 +249,10 @@ impl Folder {
         Ok(false)
     }
 
-    fn empty_tmp(&self) -> io::Result<()> {
-        let tmp = self.dir.join("tmp");
-        make_dir(&tmp)?;
-        for entry in fs::read_dir(&tmp)? {
-            let path = entry?.path();
-            if path.is_dir() { fs::remove_dir_all(path) } else { remove(&path) }?;
-        }
-        Ok(())
-    }
-
-    /// Creates all 256 folders at once, so that no upload has to make one durable.
-    pub(super) fn make_payload_dirs(&self) -> io::Result<()> {
-        let payloads = self.payloads();
-        make_dir(&payloads)?;
-        let mut made = false;
-        for byte in 0..=u8::MAX {
-            let path = self.shelf_dir(byte);
-            if !path.is_dir() {
-                fs::create_dir(&path)?;
-                made = true;
-            }
-        }
-        if made { sync_dir(&payloads) } else { Ok(()) }
-    }
-
     fn write_format_file(&self, cluster: &str) -> io::Result<()> {
-        let format_file = self.temporary()?;
-        let json = serde_json::to_vec(&FormatFile { format: FORMAT, cluster: cluster.to_owned() })?;
-        (&*format_file.file).write_all(&json)?;
-        format_file.file.sync_data()?;
-        format_file.place(&format_file_path(&self.dir))?;
-        sync_dir(&self.dir)
+        let format_file = self.disk.temporary()?;
+        format_file.file.write(0, &serde_json::to_vec(&FormatFile { format: FORMAT, cluster: cluster.to_owned() })?)?;
+        format_file.keep(&self.dir, FORMAT_FILE)
     }
 }
 
@@ -473,7 +284,7 @@ pub(super) fn cluster_of(dir: &Path) -> Result<String, OpenError> {
 }
 
 pub(super) fn format_file_path(dir: &Path) -> PathBuf {
-    dir.join("store.json")
+    dir.join(FORMAT_FILE)
 }
 
 pub(super) fn at<T>(path: &Path, result: io::Result<T>) -> Result<T, OpenError> {
@@ -503,104 +314,6 @@ pub(super) fn punch_hole(_: &File, _: u64, _: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-fn sync_dir(path: &Path) -> io::Result<()> {
+pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-/// What one subfolder of `payloads/` contains.
-#[derive(Default)]
-pub(super) struct Shelf {
-    pub(super) files: BTreeSet<ContentHash>,
-    pub(super) trees: BTreeSet<ContentHash>,
-}
-
-/// An unfinished payload in `partial/`.
-#[derive(Debug, Clone)]
-pub(super) struct Partial {
-    /// Length of the whole payload in bytes, as a record claimed.
-    pub(super) size: u64,
-    path: PathBuf,
-}
-
-impl Partial {
-    /// Describes the file of an unfinished payload, so that it can be closed and opened again.
-    pub(super) fn of(size: u64, data: &TempFile) -> Self {
-        Self { size, path: data.path.clone() }
-    }
-
-    /// The bytes that its file takes on the disk. The file has holes where parts are missing.
-    pub(super) fn allocated(&self) -> u64 {
-        fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks().saturating_mul(512))
-    }
-
-    /// Removes the payload's file and its tree.
-    pub(super) fn remove(&self) {
-        if let Err(error) = remove(&self.path).and_then(|()| remove(&outboard_of(&self.path))) {
-            tracing::warn!(%error, "cannot remove the file of an abandoned transfer; the file will be removed at the next start");
-        }
-    }
-}
-
-fn outboard_of(partial: &Path) -> PathBuf {
-    partial.with_added_extension("obao")
-}
-
-fn partial_name(path: &Path) -> Option<(ContentHash, u64)> {
-    let mut fields = path.file_name()?.to_str()?.split('.');
-    let (hash, size, number) = (fields.next()?, fields.next()?, fields.next()?);
-    number.parse::<u64>().ok()?;
-    fields.next().is_none().then_some((hash.parse().ok()?, size.parse().ok()?))
-}
-
-/// A file without its final name. It is removed when dropped, unless it got that name or is meant to stay.
-pub(super) struct TempFile {
-    path: PathBuf,
-    pub(super) file: Arc<File>,
-    stays: AtomicBool,
-}
-
-impl TempFile {
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Makes the file durable under that name in that folder.
-    pub(super) fn keep(&self, dir: &Path, name: &str) -> io::Result<()> {
-        self.file.sync_data()?;
-        self.place(&dir.join(name))?;
-        sync_dir(dir)
-    }
-
-    fn place(&self, to: &Path) -> io::Result<()> {
-        fs::rename(&self.path, to)?;
-        self.stays.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Has the file removed when it is dropped.
-    pub(super) fn discard(&self) {
-        self.stays.store(false, Ordering::Relaxed);
-    }
-
-    /// Removes the name of the file. Open readers can read on.
-    pub(super) fn unlink(&self) {
-        if let Err(error) = remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove a temporary file; it will be removed at the next start");
-        }
-    }
-}
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        if !self.stays.load(Ordering::Relaxed) {
-            self.unlink();
-        }
-    }
 }

@@ -13,14 +13,13 @@ pub(super) mod arriving;
 
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arrivals::Arrival;
 use bao_tree::BaoTree;
 use bao_tree::io::outboard::PostOrderOutboard;
-use bao_tree::io::sync::{DecodeResponseIter, OutboardMut};
+use bao_tree::io::sync::{DecodeResponseIter, OutboardMut, ReadAt as _};
 use bao_tree::io::{BaoContentItem, DecodeError, Leaf};
 use gossip_cdn_protocol::placement::parts::{GROUP, LeaseId};
 use gossip_cdn_protocol::{ContentHash, Instant, NodeId, StoreError};
@@ -29,7 +28,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::payloads::PutError;
-use super::payloads::pins::Pin;
 use super::payloads::tree::{BLOCK, TREELESS_MAX, chunks};
 use super::writer::queue::{PayloadRow, Request};
 use super::{INLINE_MAX, Shared, Store};
@@ -65,7 +63,7 @@ pub enum ReceiveError {
     /// The stream ended or broke.
     #[error("the transfer ended before all requested data was received")]
     Ended,
-    /// The part had stalled, and another transfer fetches the rest of it.
+    /// The part had stalled or its disk has failed, and another transfer fetches the rest of it.
     #[error("the transfer of this part of the payload stalled; fetching the part from another node")]
     TakenOver,
     /// The bytes cannot be written here.
@@ -187,16 +185,15 @@ impl Incoming {
     fn make_durable(&self) -> Result<(), PutError> {
         let Self { shared, arrival, .. } = self;
         let (hash, size) = (arrival.hash, arrival.size);
-        let mut row = PayloadRow { hash, size, inline: None, is_cache: shared.space.is_for_cache(hash), _pin: Pin::new(shared, hash) };
-        if size > INLINE_MAX as u64 {
-            shared.pins.wait_until_spared(hash);
-            let is_alone = size <= TREELESS_MAX as u64;
-            shared.folder.place(hash, &arrival.data, Some(&arrival.outboard).filter(|_| !is_alone))?;
+        let row = if size > INLINE_MAX as u64 {
+            let placed = shared.place(hash, size, &arrival.data, Some(&arrival.outboard).filter(|_| size > TREELESS_MAX as u64));
+            placed.map_err(|error| if arrival.data.disk().is_further() { PutError::Incomplete } else { error.into() })?
         } else {
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            arrival.data.file.read_exact_at(&mut bytes, 0)?;
-            row.inline = Some(bytes.into());
-        }
+            arrival.data.file.read_exact_at(0, &mut bytes)?;
+            PayloadRow::small(shared, hash, bytes.into())
+        };
+        let row = PayloadRow { is_cache: shared.space.is_for_cache(hash), ..row };
         Ok(Handle::current().block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))?)
     }
 }
@@ -233,17 +230,16 @@ impl Part {
     pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveError> {
         let Arrival { hash, size, outboard, .. } = &*self.arrival;
         let (ranges, tree) = (chunks(&self.range), BaoTree::new(*size, BLOCK));
-        let outboard = outboard.file.try_clone().map_err(ReceiveError::Local)?;
-        let mut outboard = PostOrderOutboard { root: hash.0.into(), tree, data: outboard };
+        let mut outboard = PostOrderOutboard { root: hash.0.into(), tree, data: outboard.file.clone() };
         let (mut claimed_until, mut room) = (self.range.start, None);
         for item in DecodeResponseIter::new(hash.0.into(), tree, BufReader::with_capacity(64 << 10, encoded), &ranges) {
             match item.map_err(|error| self.received(&error))? {
-                BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair).map_err(ReceiveError::Local)?,
+                BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair).map_err(|error| self.unwritten(error))?,
                 BaoContentItem::Leaf(leaf) => {
                     if leaf.offset >= claimed_until {
                         let step = ROOM_STEP.min(size.saturating_sub(leaf.offset));
                         drop(room.take());
-                        room = Some(self.shared.claim_room(step).map_err(ReceiveError::Local)?);
+                        room = Some(self.shared.claim_room_in(&self.arrival.data, *size, step).map_err(|error| self.unwritten(error))?);
                         claimed_until = leaf.offset + step;
                     }
                     if self.take(&leaf)? {
@@ -260,7 +256,7 @@ impl Part {
         let length = leaf.data.len() as u64;
         let expected = || self.arrival.state().parts.expects(self.lease) == Some(leaf.offset);
         if expected() {
-            self.arrival.data.file.write_all_at(&leaf.data, leaf.offset).map_err(ReceiveError::Local)?;
+            self.arrival.data.file.write(leaf.offset, &leaf.data).map_err(|error| self.unwritten(error))?;
             self.shared.checksums.learn(self.arrival.hash, leaf.offset, &leaf.data);
         }
         let mut state = self.arrival.state();
@@ -277,6 +273,16 @@ impl Part {
         drop(traffic);
         self.arrival.advanced();
         Ok(last)
+    }
+
+    /// After an error of a further disk, the next transfer begins again on the disk that is best then.
+    fn unwritten(&self, error: io::Error) -> ReceiveError {
+        if !self.arrival.data.disk().is_further() {
+            return ReceiveError::Local(error);
+        }
+        tracing::debug!(%error, "cannot write a payload from another node");
+        self.shared.arrivals.forget(self.arrival.hash);
+        ReceiveError::TakenOver
     }
 
     fn received(&self, error: &DecodeError) -> ReceiveError {
@@ -320,6 +326,8 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use gossip_cdn_protocol::placement::parts::PART;
     use gossip_cdn_protocol::{Content, Record, Store as _};
     use proptest::prelude::*;
@@ -627,7 +635,7 @@ mod tests {
         let incoming = begin(&node, hash, SIZE);
         let short = encoded(&holder, hash, 0..SIZE);
         part(&incoming).receive(&short[..short.len() / 2]).unwrap_err();
-        incoming.arrival.data.file.write_all_at(&[!bytes[0]], 0).unwrap();
+        incoming.arrival.data.file.write(0, &[!bytes[0]]).unwrap();
         let file = node.store.arriving(hash).unwrap().file();
         assert!(matches!(file.read(0, 1), Err(crate::ReadError::Damaged)) && file.read_if_cached(0, 1).is_none());
         assert_eq!(file.read(GROUP, 1).unwrap()[0], bytes[16 << 10]);

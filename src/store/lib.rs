@@ -17,7 +17,8 @@
 //!
 //! | module | subject |
 //! |---|---|
-//! | `folder` | the layout of the data folder, its lock and its format file; JSON with checksums; direct I/O; fault injection |
+//! | `folder` | the layout of the data folder, its lock and its format file; JSON with checksums; fault injection |
+//! | `disks` | the disks that hold payload files: their choice, their threads and their state |
 //! | `opening` | startup and crash recovery |
 //! | `database` | the database file and its checksums, the read-only degraded mode, and the return of free pages to the disk |
 //! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
@@ -28,7 +29,7 @@
 //! | `incoming` | resumable transfers of large payloads from peers |
 //! | `payloads` | verified reads, Merkle trees, pins, the memory cache, and files that are gone |
 //! | `scrub` | the periodic check for bit rot |
-//! | `space`, `reserve` | the storage limit, and what happens when the disk is full |
+//! | `space` | the storage limit, and what happens when the disk is full |
 //! | `remote` | the remote tier: offloading payload files to an object store |
 //! | `queries`, `copies` | what the protocol core reads |
 //! | `log` | the log of messages and ordered writes, and its Paxos state |
@@ -41,6 +42,7 @@ mod backup;
 mod bucket_usage;
 mod copies;
 mod database;
+mod disks;
 #[cfg(test)]
 mod fixture;
 mod folder;
@@ -54,7 +56,6 @@ mod opening;
 mod payloads;
 mod queries;
 mod remote;
-mod reserve;
 mod scrub;
 mod space;
 mod tables;
@@ -77,6 +78,8 @@ use bytes::Bytes;
 use database::Database;
 pub use database::health::Degraded;
 pub use database::trim::Trimmer;
+use disks::Disks;
+pub use disks::{DiskError, DiskId, DiskReport, DiskSetting, DiskState, DiskUsage, Owner, owner_of_disks};
 use folder::Folder;
 use folder::faults::Faults;
 pub use folder::{OpenError, checked_json};
@@ -146,7 +149,7 @@ pub struct Options {
     pub cluster: String,
     /// Memory for the database's pages, in bytes.
     pub cache_bytes: usize,
-    /// Disk space that records and messages leave free. Payloads leave more: see [`Disk::headroom`].
+    /// Disk space that records and messages leave free. Payloads leave more: see [`FileSystem::headroom`].
     pub reserve: Reserve,
     /// Most bytes of payloads; if `None`, only the disk limits them.
     pub space: Option<u64>,
@@ -248,6 +251,9 @@ pub struct Usage {
     /// What is in the remote tier, if the folder has one. Those payloads count as here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteUsage>,
+    /// What is on each further disk that has any payload. Those payloads count as here too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<DiskId, DiskUsage>,
 }
 
 impl Usage {
@@ -257,9 +263,9 @@ impl Usage {
     }
 }
 
-/// The disk that the folder is on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Disk {
+/// The size and the free space of a file system.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FileSystem {
     /// All its bytes.
     pub size: u64,
     /// Bytes free, the reserve and the headroom included.
@@ -313,6 +319,7 @@ struct Shared {
     hasher: ItemHasher,
     options: Options,
     database: Database,
+    disks: Disks,
     // Last: the folder stays locked until the database is closed.
     folder: Folder,
 }
@@ -373,8 +380,8 @@ impl Store {
     /// Whether the store failed because the disk was full, and too little is free to reopen it. It needs as much as the
     /// reserve, but at least 1 MiB and at most 64 MiB.
     pub fn is_too_full(&self) -> bool {
-        let wanted = |disk: Disk| disk.reserve.clamp(LEAST, ENOUGH);
-        self.degraded().is_some_and(|degraded| degraded.no_room) && self.disk().is_ok_and(|disk| disk.free < wanted(disk))
+        let wanted = |disk: FileSystem| disk.reserve.clamp(LEAST, ENOUGH);
+        self.degraded().is_some_and(|degraded| degraded.no_room) && self.file_system().is_ok_and(|disk| disk.free < wanted(disk))
     }
 
     /// How often the store failed since the start, and how often it was opened again.
@@ -461,14 +468,14 @@ impl Store {
             return Err(PutError::WrongBytes);
         }
         let size = bytes.len() as u64;
-        let pin = Pin::new(&self.shared, hash);
+        let _pin = Pin::new(&self.shared, hash);
         // A condemned payload is still visible until the commit that removes it.
         if !self.shared.pins.is_condemned(hash) && self.shared.holds(hash)? {
             self.shared.traffic.lock().redundant += size;
             return Ok(());
         }
         self.shared.require_room(size)?;
-        let row = PayloadRow { hash, size, inline: Some(bytes), is_cache: self.shared.space.is_for_cache(hash), _pin: pin };
+        let row = PayloadRow { is_cache: self.shared.space.is_for_cache(hash), ..PayloadRow::small(&self.shared, hash, bytes) };
         self.shared.queue.ask(|reply| Request::Payload(row, Some(reply))).await?;
         self.shared.traffic.lock().kept += size;
         Ok(())
@@ -498,9 +505,9 @@ impl Store {
         newly_pinned(persist).map(|hash| Pin::new(&self.shared, hash)).collect()
     }
 
-    /// How much of the disk is free, and how much of that is the reserve.
-    pub fn disk(&self) -> io::Result<Disk> {
-        self.shared.disk()
+    /// How much of the data folder's file system is free, and how much of that is the reserve.
+    pub fn file_system(&self) -> io::Result<FileSystem> {
+        self.shared.file_system()
     }
 
     /// Counts of the damage found and repaired since the start.
@@ -567,10 +574,10 @@ impl Shared {
     fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<PayloadRow> {
         let versions = persist.records.iter().flat_map(|change| change.record.versions());
         let payloads = versions.filter_map(|version| version.content.payload());
-        let rows = payloads.map(|payload| payload.hash).chain(newly_pinned(persist)).filter_map(|hash| {
-            let bytes = self.pins.take_waiting(hash)?;
-            Some(PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), is_cache: false, _pin: Pin::new(self, hash) })
-        });
+        let rows = payloads
+            .map(|payload| payload.hash)
+            .chain(newly_pinned(persist))
+            .filter_map(|hash| Some(PayloadRow::small(self, hash, self.pins.take_waiting(hash)?)));
         rows.collect()
     }
 

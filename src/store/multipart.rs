@@ -35,7 +35,8 @@ use uuid::Uuid;
 pub(super) use self::assembly::Assembly;
 use self::assembly::Slot;
 use super::bucket_usage::{RECORD_OVERHEAD, Unfinished, record_cost};
-use super::folder::{TempFile, make_dir};
+use super::disks::file::TempFile;
+use super::folder::make_dir;
 use super::{Booking, Store, Stored, checked_json};
 
 /// Fewest bytes of a part that is not the last, as in S3.
@@ -167,8 +168,8 @@ impl Multipart {
         let (store, id, dir) = (self.store.clone(), self.id, self.dir());
         blocking(move || {
             store.shared.require_room(0)?;
-            let file = store.shared.folder.temporary()?;
-            store.shared.folder.write(&file, 0, &checked_json::to_vec(&plan)?)?;
+            let file = store.shared.folder.disk.temporary()?;
+            file.file.write_around_cache(0, &checked_json::to_vec(&plan)?)?;
             make_dir(&dir)?;
             file.keep(&dir, PLAN)?;
             store.shared.unfinished.lock().begin(id, plan.object.bucket.clone(), plan.cost());
@@ -204,7 +205,7 @@ impl Multipart {
         let (store, assembly) = (self.store.clone(), self.assembly());
         let (file, slot) = blocking(move || {
             let slot = assembly.zip(announced).map_or(Ok(None), |(assembly, size)| assembly.take_slot(number, size))?;
-            Ok((store.shared.folder.temporary()?, slot))
+            Ok((store.shared.folder.disk.temporary()?, slot))
         })
         .await?;
         let (collected, booking) = (Vec::with_capacity(BLOCK), Booking::new(&self.store.shared));
@@ -311,7 +312,7 @@ impl PartWriter {
             let (size, hash, offset) = (hasher.count(), ContentHash(hasher.finalize().into()), slot.as_ref().map(|slot| slot.offset));
             let (part, unfinished) = (StoredPart { number, size, written, digests, hash, offset }, &upload.store.shared.unfinished);
             let json = checked_json::to_vec(&part)?;
-            file.file.write_all_at(&[&json[..], &(json.len() as u64).to_be_bytes()].concat(), part.own_bytes())?;
+            file.file.write(part.own_bytes(), &[&json[..], &(json.len() as u64).to_be_bytes()].concat())?;
             if let Some(slot) = &slot {
                 slot.file.sync_data()?;
                 // From here on a description may name these bytes, even if the next step fails.
@@ -328,13 +329,12 @@ impl PartWriter {
 
     fn spill(&mut self) -> io::Result<()> {
         let _room = self.upload.store.shared.claim_room(self.collected.len() as u64)?;
-        let (file, offset) = match &self.slot {
-            Some(slot) if self.size() > slot.size => return Err(io::Error::other("a part has more bytes than were announced")),
-            Some(slot) => (&slot.file, slot.offset),
-            None => (&*self.file.file, 0),
-        };
         // A part is read again soon, so it goes through the page cache.
-        file.write_all_at(&self.collected, offset + self.hasher.count())?;
+        match &self.slot {
+            Some(slot) if self.size() > slot.size => return Err(io::Error::other("a part has more bytes than were announced")),
+            Some(slot) => slot.file.write_all_at(&self.collected, slot.offset + self.hasher.count())?,
+            None => self.file.file.write(self.hasher.count(), &self.collected)?,
+        }
         self.hasher.update(&self.collected);
         self.collected.clear();
         Ok(())

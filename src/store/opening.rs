@@ -34,22 +34,23 @@ use tokio::sync::mpsc;
 use super::database::checked::sums_path;
 use super::database::health::Health;
 use super::database::{self, Database};
+use super::disks::{Disks, upkeep};
 use super::folder::faults::Faults;
 use super::folder::{Folder, at};
 use super::incoming::arrivals::Arrivals;
 use super::journal::{CAPACITY, Journal};
-use super::payloads::damage::{DamageCounts, Damages, Evidence};
+use super::payloads::damage::{DamageCounts, Damages};
 use super::payloads::hot::Hot;
 use super::payloads::pins::Pins;
 use super::payloads::presence;
-use super::space::SpaceState;
+use super::space::{SpaceState, reserve};
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
 use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
-use super::{Identity, OpenError, Options, Shared, Usage, log, multipart, reserve, unless_damaged};
+use super::{Identity, OpenError, Options, Shared, Usage, log, multipart, unless_damaged};
 
 /// The state of an open store, and what its writer needs.
 type Opened = (Arc<Shared>, mpsc::Receiver<Request>, Committer);
@@ -129,6 +130,7 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
         hasher,
         options: Options { new_key: false, entry: None, ..options },
         database,
+        disks: Disks::new(identity.incarnation),
         folder,
     });
     let mut committer = Committer::new(Arc::clone(&shared), journal);
@@ -402,8 +404,8 @@ fn needs_file(view: &View, hash: ContentHash) -> Result<bool, Error> {
 /// Makes the payloads missing whose files are gone.
 fn give_up_gone_files(shared: &Shared, committer: &mut Committer) -> Result<(), Error> {
     for byte in 0..=u8::MAX {
-        for hashes in presence::compare(shared, byte)?.gone.chunks(presence::AT_ONCE) {
-            let noted = hashes.iter().map(|hash| (*hash, Evidence::NoFile)).collect();
+        for gone in presence::compare(shared, &shared.folder.disk, byte)?.gone.chunks(presence::AT_ONCE) {
+            let noted = gone.iter().cloned().collect();
             // After an error the store is degraded, and the running node checks the files when it has recovered.
             let Some(outcome) = committer.write(Vec::new(), BTreeSet::new(), &noted) else { return Ok(()) };
             unlink(shared, &outcome);
@@ -422,10 +424,7 @@ fn sweep(shared: &Shared) -> Result<(), Error> {
         }
         needs_file(&view, hash)
     })?;
-    shared
-        .arrivals
-        .go_on_with(shared.folder.partials(|hash| Ok::<_, Error>(view.has(tables::MISSING, &hash.0)? || view.is_pinned(hash)?))?);
-    Ok(())
+    upkeep::keep_partials(shared, &shared.folder.disk, shared.folder.disk.find_partials()?)
 }
 
 #[cfg(test)]
@@ -593,8 +592,8 @@ mod tests {
         }
         fixture.drain().await;
         let rowless = ContentHash::of(b"rowless");
-        std::fs::write(fixture.store.shared.folder.payload(rowless), b"rowless").unwrap();
-        std::fs::write(fixture.store.shared.folder.outboard(rowless), b"").unwrap();
+        std::fs::write(fixture.store.shared.folder.disk.payload(rowless), b"rowless").unwrap();
+        std::fs::write(fixture.store.shared.folder.disk.outboard(rowless), b"").unwrap();
         assert!(!fixture.files("tmp").is_empty());
 
         let crashed = fixture.after_a_crash();

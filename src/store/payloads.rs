@@ -19,7 +19,6 @@ pub(super) mod pins;
 pub(super) mod presence;
 pub(super) mod tree;
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,12 +26,13 @@ use std::sync::Arc;
 use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
 use damage::Evidence;
-use file_reader::{FileReader, is_damage};
+use file_reader::{FileReader, Files};
 use gossip_cdn_protocol::{ContentHash, StoreError};
-use medium::Medium;
+use medium::{Medium, is_damage};
 use redb::Error;
 use tree::{GROUP, Tree};
 
+use super::disks::Location;
 use super::view::View;
 use super::{Shared, Store, reading, tables};
 
@@ -64,7 +64,7 @@ pub enum PutError {
     /// Larger than [`super::INLINE_MAX`]: it has to come as an [`super::Incoming`].
     #[error("the payload is too large to be stored in the database")]
     TooLarge,
-    /// Not all bytes are here yet.
+    /// Not all bytes are here yet, or their disk has failed.
     #[error("the payload has not been received completely")]
     Incomplete,
     /// A file cannot be written.
@@ -78,33 +78,57 @@ pub enum PutError {
 /// How often to look for a payload: it may be collected and come back between the look-up and the opening of its file.
 const LOOKS: usize = 3;
 
-/// Opens a payload. Looks for it in `snapshot` first, if that is given. `None` if it is not here or its copy is
-/// damaged.
-pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
+/// Opens a payload without waiting for a further disk. Looks for it in `snapshot` first, if that is given. `None` if it
+/// is not here or its copy is damaged.
+pub(super) fn open(shared: &Arc<Shared>, snapshot: Option<View>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
+    open_with(shared, snapshot, hash, false)
+}
+
+/// The same, but it also opens a file on a further disk. Blocks.
+pub(super) fn open_now(shared: &Arc<Shared>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
+    open_with(shared, None, hash, true)
+}
+
+fn open_with(
+    shared: &Arc<Shared>,
+    mut snapshot: Option<View>,
+    hash: ContentHash,
+    waits: bool,
+) -> Result<Option<PayloadReader>, StoreError> {
     if shared.damages.is_noted(hash) {
         return Ok(None);
     }
+    let mut missed = Location::default();
     for _ in 0..LOOKS {
         let snapshot = snapshot.take();
-        let size = match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
+        let (size, location) = match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
             None => return Ok(None),
             Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
-            Some(PayloadPlace::File(size)) => size,
+            Some(PayloadPlace::File(size, location)) => (size, location),
         };
-        let read = |medium| FileReader::open(shared, hash, size, medium).map(|file| file.map(PayloadReader::File));
-        let opened = match File::open(shared.folder.payload(hash)) {
-            Ok(file) => read(Medium::File(Arc::new(file))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => match shared.object(hash, size)? {
-                Some(object) => read(Medium::Object(object)),
-                // The payload was collected between the look-up and the opening: look again.
+        missed = location;
+        let Some(disk) = shared.online_disk(location.disk) else { continue };
+        let reader = |files| PayloadReader::File(FileReader::new(shared, hash, size, files));
+        if disk.is_further() && !waits {
+            return Ok(Some(reader(None)));
+        }
+        let medium = match disk.open(disk.payload(hash)) {
+            Ok(Some(file)) => Ok(Medium::File(file, location)),
+            Ok(None) => match shared.object(hash, size)? {
+                Some(object) => Ok(Medium::Object(object)),
+                // The payload was collected or moved between the look-up and the opening: look again.
                 None => continue,
             },
             Err(error) => Err(error),
         };
-        return opened.map_err(|error| StoreError(format!("cannot open the file of payload {hash}: {error}")));
+        match medium.and_then(|medium| Files::with_tree(shared, &disk, (hash, size), medium)) {
+            Ok(files) => return Ok(files.map(Some).map(reader)),
+            Err(error) if disk.is_further() && (error.kind() == io::ErrorKind::ResourceBusy || is_damage(&error)) => break,
+            Err(error) => return Err(StoreError(format!("cannot open the file of payload {hash}: {error}"))),
+        }
     }
-    shared.damages.note_missed_file();
-    shared.note_damage(hash, Evidence::NoFile);
+    shared.online_disk(missed.disk).inspect(|disk| disk.chores.lock().needs_check = true);
+    shared.note_damage(hash, Evidence::NoFile(missed));
     Ok(None)
 }
 
@@ -119,7 +143,7 @@ fn small(shared: &Shared, hash: ContentHash, bytes: Bytes) -> Option<PayloadRead
 
 enum PayloadPlace {
     Inline(Bytes),
-    File(u64),
+    File(u64, Location),
 }
 
 fn look(view: &View, hash: ContentHash) -> Result<Option<PayloadPlace>, Error> {
@@ -127,7 +151,8 @@ fn look(view: &View, hash: ContentHash) -> Result<Option<PayloadPlace>, Error> {
     if let Some(bytes) = tables::inline::get(view, hash)? {
         return Ok(Some(PayloadPlace::Inline(bytes)));
     }
-    Ok(view.get(tables::PAYLOADS, &hash.0)?.map(|row| PayloadPlace::File(row.value())))
+    let size = view.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value());
+    size.map(|size| Ok(PayloadPlace::File(size, view.location(hash)?))).transpose()
 }
 
 /// A payload that is open for a peer. Garbage collection does not affect it any more.
@@ -170,9 +195,9 @@ impl Encoder {
             return Ok(());
         }
         let size = payload.size();
-        let FileReader { medium, tree: outboard, .. } = match payload {
+        let Files { medium, tree: outboard } = match payload {
             PayloadReader::Inline(bytes) => return tree::encode_whole(hash, &bytes, &range, sink),
-            PayloadReader::File(file) => file,
+            PayloadReader::File(file) => file.files().map_err(io::Error::other)?.clone(),
         };
         let encoded = if let Some(outboard) = &outboard {
             Tree { hash, size, outboard }.encode(&medium, &range, sink).map_err(io::Error::from)
@@ -181,8 +206,8 @@ impl Encoder {
             medium.read_exact_at(0, &mut bytes).and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
         };
         // If the reader of the sink is gone, the error is of another kind.
-        if encoded.as_ref().is_err_and(is_damage) {
-            shared.note_damage(hash, medium.evidence());
+        if let Some(evidence) = encoded.as_ref().err().and_then(|error| medium.evidence_in(error)) {
+            shared.note_damage(hash, evidence);
         }
         encoded
     }
@@ -190,6 +215,8 @@ impl Encoder {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use std::os::unix::fs::FileExt;
 
     use gossip_cdn_protocol::{Record, Store as _};
@@ -241,7 +268,7 @@ mod tests {
         for groups in [10, 70] {
             let bytes = noise(groups * GROUP, 1);
             let (fixture, hash) = with_payload(&bytes).await;
-            let file = std::fs::OpenOptions::new().write(true).open(fixture.store.shared.folder.payload(hash)).unwrap();
+            let file = std::fs::OpenOptions::new().write(true).open(fixture.store.shared.folder.disk.payload(hash)).unwrap();
             file.write_all_at(b"damaged", 5 * GROUP as u64).unwrap();
             let mut sent = Vec::new();
             let error = fixture.store.encode(hash, 0..bytes.len() as u64, &mut sent).unwrap_err();
@@ -309,7 +336,7 @@ mod tests {
                 // Some file systems cannot tell what is in memory.
                 assert!(file.read_if_cached(5, GROUP).is_none_or(|found| found == bytes[5..5 + GROUP]));
             }
-            flip(&fixture.store.shared.folder.payload(hash), 6 * GROUP as u64);
+            flip(&fixture.store.shared.folder.disk.payload(hash), 6 * GROUP as u64);
             assert_eq!(file.read_if_cached(6 * GROUP as u64 + 9, 1), None);
             assert!(matches!(file.read(6 * GROUP as u64 + 9, 1), Err(ReadError::Damaged)));
             assert_missing(&fixture, hash).await;
@@ -320,7 +347,7 @@ mod tests {
     async fn of_a_damaged_copy_no_bad_group_is_read_and_only_that_is_fetched_again() {
         let bytes = noise(70 * GROUP, 1);
         let (holder, _) = with_payload(&bytes).await;
-        let spoil = |fixture: &Fixture| flip(&fixture.store.shared.folder.payload(ContentHash::of(&bytes)), 5 * GROUP as u64 + 7);
+        let spoil = |fixture: &Fixture| flip(&fixture.store.shared.folder.disk.payload(ContentHash::of(&bytes)), 5 * GROUP as u64 + 7);
         let (fixture, hash) = restarted(&bytes, spoil).await;
         let first = file_reader(&fixture, hash);
         assert_eq!(first.read(0, 5 * GROUP).unwrap(), bytes[..5 * GROUP]);
@@ -346,10 +373,10 @@ mod tests {
     #[tokio::test]
     async fn a_copy_whose_files_are_gone_or_cut_is_missing() {
         let spoils: [fn(&Folder, ContentHash, u64); 4] = [
-            |folder, hash, _| std::fs::remove_file(folder.payload(hash)).unwrap(),
-            |folder, hash, size| File::options().write(true).open(folder.payload(hash)).unwrap().set_len(size - 1).unwrap(),
-            |folder, hash, size| File::options().write(true).open(folder.payload(hash)).unwrap().set_len(size + 1).unwrap(),
-            |folder, hash, _| std::fs::remove_file(folder.outboard(hash)).unwrap(),
+            |folder, hash, _| std::fs::remove_file(folder.disk.payload(hash)).unwrap(),
+            |folder, hash, size| File::options().write(true).open(folder.disk.payload(hash)).unwrap().set_len(size - 1).unwrap(),
+            |folder, hash, size| File::options().write(true).open(folder.disk.payload(hash)).unwrap().set_len(size + 1).unwrap(),
+            |folder, hash, _| std::fs::remove_file(folder.disk.outboard(hash)).unwrap(),
         ];
         for (size, spoils) in [(100_000, &spoils[..3]), (TREELESS_MAX, &spoils[..3]), (TREELESS_MAX + 1, &spoils)] {
             let bytes = noise(size, 1);
@@ -363,7 +390,7 @@ mod tests {
         let bytes = noise(70 * GROUP, 1);
         let hash = ContentHash::of(&bytes);
         for offset in [0, 64, 5 * 64] {
-            let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.outboard(hash), offset)).await;
+            let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.outboard(hash), offset)).await;
             assert!(
                 matches!(file_reader(&fixture, hash).read(0, bytes.len()), Err(ReadError::Damaged)),
                 "without its tree nothing is sure"
@@ -379,7 +406,7 @@ mod tests {
         assert_eq!(file_reader(&fixture, hash).read(7 * GROUP as u64 + 3, 10).unwrap(), bytes[7 * GROUP + 3..7 * GROUP + 13]);
         assert!(fixture.store.shared.checksums.confirm(hash, 0, &bytes), "all of it was read");
         for offset in [0, 7 * GROUP as u64, 10 * GROUP as u64 + 4] {
-            let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), offset)).await;
+            let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.payload(hash), offset)).await;
             assert!(matches!(file_reader(&fixture, hash).read(5 * GROUP as u64, 1), Err(ReadError::Damaged)));
             assert_missing(&fixture, hash).await;
         }
@@ -388,7 +415,7 @@ mod tests {
     #[tokio::test]
     async fn a_tree_that_an_earlier_release_put_beside_a_short_file_is_not_asked_and_goes_with_it() {
         let bytes = noise(100_000, 1);
-        let spoil = |fixture: &Fixture| std::fs::write(fixture.store.shared.folder.outboard(ContentHash::of(&bytes)), b"any").unwrap();
+        let spoil = |fixture: &Fixture| std::fs::write(fixture.store.shared.folder.disk.outboard(ContentHash::of(&bytes)), b"any").unwrap();
         let (fixture, hash) = restarted(&bytes, spoil).await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes));
         for n in 1..3 {
@@ -430,7 +457,7 @@ mod tests {
     async fn a_good_copy_that_takes_the_place_of_a_damaged_one_stays() {
         let bytes = noise(100_000, 1);
         let hash = ContentHash::of(&bytes);
-        let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), 7)).await;
+        let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.payload(hash), 7)).await;
         let first = file_reader(&fixture, hash);
         // A client uploads the same bytes before the damage is found. The damage concerns the old file.
         let stored = fixture.upload(&bytes).await;
@@ -439,7 +466,7 @@ mod tests {
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes) && fixture.store.usage().damaged == 0);
         drop(stored);
         // While the payload is pinned, nothing is unlinked.
-        let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), 7)).await;
+        let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.payload(hash), 7)).await;
         let pin = super::super::Pin::new(&fixture.store.shared, hash);
         assert!(matches!(file_reader(&fixture, hash).read(0, 1), Err(ReadError::Damaged)));
         assert_missing(&fixture, hash).await;

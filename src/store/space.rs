@@ -11,6 +11,9 @@
 //!    a local file may then be the only copy.
 //! 5. Without a limit, the node's space is what its payloads use plus what is free for more.
 //! 6. The [`HttpCache`] counts as cache too. If both caches want more than there is, each gets half.
+//! 7. With further disks, a large payload needs room on one of them, and cache makes way on each disk by itself.
+
+pub(crate) mod reserve;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,8 +26,9 @@ use gossip_cdn_protocol::store::Missing;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
+use crate::disks::{DiskId, DiskUsage};
 use crate::writer::queue::Request;
-use crate::{Disk, Shared, Store};
+use crate::{FileSystem, INLINE_MAX, Shared, Store};
 
 /// How many more bytes cache leaves free than replicas do. A guess: what the tables grow by between two commits.
 const CACHE_MARGIN: u64 = 256 << 20;
@@ -33,6 +37,9 @@ const CACHE_MARGIN: u64 = 256 << 20;
 const STEADY: u64 = 8;
 /// How many payloads are remembered as read.
 const REMEMBERED: usize = 65_536;
+
+/// How many bytes of cache have to go from a disk, or with `None` from any disks.
+pub(crate) type Excess = Vec<(Option<DiskId>, u64)>;
 
 /// The files of the cache in front of origins, which share the space with the payloads.
 pub trait HttpCache: Send + Sync {
@@ -163,9 +170,8 @@ impl Store {
     }
 
     fn room_for_rest(&self, bytes: u64, allocated: u64) -> io::Result<bool> {
-        let (kept, cached) = self.shared.kept_and_cached();
-        let fits = self.shared.options.space.is_none_or(|space| kept.saturating_add(bytes) <= space);
-        Ok(fits && self.shared.room_for(bytes.saturating_sub(cached + allocated))?)
+        let fits = self.shared.options.space.is_none_or(|space| self.shared.kept_and_cached().0.saturating_add(bytes) <= space);
+        Ok(fits && self.shared.has_room_on_a_disk(bytes.saturating_sub(allocated), |_| 0)?)
     }
 
     /// Counts the HTTP cache within the space from now on, and shrinks it when payloads need the room. Call this once.
@@ -184,9 +190,14 @@ impl Store {
 
     /// Whether a payload of that size is worth its place in the cache: it takes at most half of it.
     pub fn may_cache(&self, size: u64) -> bool {
-        let (twice, (_, cached)) = (size.saturating_mul(2), self.shared.kept_and_cached());
-        twice < self.shared.space().room && self.shared.room_for(twice.saturating_add(CACHE_MARGIN).saturating_sub(cached)).unwrap_or(false)
+        let twice = size.saturating_mul(2);
+        twice < self.shared.space().room && self.shared.has_room_on_a_disk(twice, |margin| margin).unwrap_or(false)
     }
+}
+
+/// The margin for cache on a further disk. A small one has less.
+fn margin(usage: DiskUsage, room: u64) -> u64 {
+    CACHE_MARGIN.min((usage.bytes + room) / 8)
 }
 
 impl Shared {
@@ -205,6 +216,23 @@ impl Shared {
         (here.saturating_sub(loose) + parts, loose + self.space.http_cache_bytes())
     }
 
+    /// The part of the bytes that can make way which is in the data folder.
+    fn cached_in_folder(&self) -> u64 {
+        let cached = self.kept_and_cached().1;
+        cached.saturating_sub(self.usage.lock().disks.values().map(|usage| usage.cached_bytes).sum())
+    }
+
+    /// Whether a payload of so many bytes fits on a disk, if cache makes way. `spare` says how much of the disk's
+    /// margin for cache must stay free.
+    fn has_room_on_a_disk(&self, bytes: u64, spare: fn(u64) -> u64) -> io::Result<bool> {
+        let in_folder = |bytes: u64| self.room_for(bytes.saturating_sub(self.cached_in_folder()));
+        if !self.disks.has_further() || bytes <= INLINE_MAX as u64 {
+            return in_folder(bytes.saturating_add(spare(CACHE_MARGIN)));
+        }
+        let fits = |(_, usage, room): &(_, DiskUsage, u64)| room + usage.cached_bytes >= bytes.saturating_add(spare(margin(*usage, *room)));
+        Ok(in_folder(0)? && self.writable_disks().iter().any(fits))
+    }
+
     fn book(&self, booked: &mut Booked, bytes: u64) -> io::Result<()> {
         if self.options.space.is_some_and(|space| self.kept_and_cached().0 + booked.bytes + bytes > space) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -214,10 +242,15 @@ impl Shared {
     }
 
     pub(crate) fn space(&self) -> Space {
-        let (kept, cached) = self.kept_and_cached();
-        let for_payloads = |disk: Disk| [disk.size, disk.free + cached].map(|bytes| bytes.saturating_sub(disk.closed_to_payloads()));
+        let (kept, cached) = (self.kept_and_cached().0, self.cached_in_folder());
+        let for_payloads = |disk: FileSystem| [disk.size, disk.free + cached].map(|bytes| bytes.saturating_sub(disk.closed_to_payloads()));
         // If the disk does not tell, the node keeps what it has and takes no more.
-        let [size, free] = self.disk().map_or([kept, 0], for_payloads);
+        let on_disks = || self.writable_disks().iter().map(|(_, usage, room)| room + usage.cached_bytes).sum();
+        let [size, free] = match self.file_system().map_or([kept, 0], for_payloads) {
+            // Without room for their records, no payloads can come.
+            [_, free] if self.disks.has_further() => [u64::MAX, if free > 0 { on_disks() } else { 0 }],
+            of_folder => of_folder,
+        };
         let (given, room) = match self.options.space {
             Some(given) => (given, given.saturating_sub(kept).min(free)),
             // A space of 0 would drain the node, which is merely full.
@@ -229,33 +262,47 @@ impl Shared {
 
     /// How many bytes of cache have to go.
     pub(crate) fn excess(&self) -> u64 {
-        if !self.space.has_cache.load(Ordering::Relaxed) && self.space.http_cache_bytes() == 0 {
-            return 0;
-        }
-        let (cached, allowed) = self.cached_and_allowed();
-        cached.saturating_sub(allowed)
+        self.excess_by_disk().iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// The bytes of both caches, and how many they may have together.
-    fn cached_and_allowed(&self) -> (u64, u64) {
+    fn excess_by_disk(&self) -> Excess {
+        if !self.space.has_cache.load(Ordering::Relaxed) && self.space.http_cache_bytes() == 0 {
+            return Excess::new();
+        }
+        let [in_all, in_folder] = self.cached_and_allowed().map(|(cached, allowed)| cached.saturating_sub(allowed));
         let booked = self.space.booked.lock().bytes;
-        let (kept, cached) = self.kept_and_cached();
+        let mut excess = vec![(Some(DiskId::FOLDER), in_folder)];
+        for (disk, usage, _) in self.writable_disks() {
+            let room = disk.room_soon(usage);
+            excess.push((Some(disk.id), (margin(usage, room) + booked).saturating_sub(room).min(usage.cached_bytes)));
+        }
+        excess.push((None, in_all.saturating_sub(excess.iter().map(|(_, bytes)| bytes).sum())));
+        excess
+    }
+
+    /// The bytes of both caches, and how many they may have together: within the node's space, and in the data folder.
+    fn cached_and_allowed(&self) -> [(u64, u64); 2] {
+        let booked = self.space.booked.lock().bytes;
+        let ((kept, cached), in_folder) = (self.kept_and_cached(), self.cached_in_folder());
         let by_space = self.options.space.map_or(u64::MAX, |space| space.saturating_sub(kept + booked));
-        let by_disk = |disk: Disk| (cached + disk.free).saturating_sub(disk.closed_to_payloads().saturating_add(CACHE_MARGIN + booked));
-        (cached, by_space.min(self.disk().map_or(cached, by_disk)))
+        let margin = CACHE_MARGIN + if self.disks.has_further() { 0 } else { booked };
+        let by_disk = |disk: FileSystem| (in_folder + disk.free).saturating_sub(disk.closed_to_payloads().saturating_add(margin));
+        [(cached, by_space), (in_folder, self.file_system().map_or(in_folder, by_disk))]
     }
 
     fn http_cache_allowance(&self) -> u64 {
-        let (cached, allowed) = self.cached_and_allowed();
-        allowed.saturating_sub(cached.saturating_sub(self.space.http_cache_bytes())).max(allowed / 2)
+        let share =
+            |(cached, allowed): (u64, u64)| allowed.saturating_sub(cached.saturating_sub(self.space.http_cache_bytes())).max(allowed / 2);
+        let [in_all, in_folder] = self.cached_and_allowed().map(share);
+        in_all.min(in_folder)
     }
 
     /// Shrinks the HTTP cache to its allowance, and returns how many bytes of cached payloads still have to go.
-    pub(crate) fn excess_of_payloads(&self) -> u64 {
+    pub(crate) fn excess_of_payloads(&self) -> Excess {
         if let Some(cache) = self.space.http_cache.get().filter(|cache| cache.bytes() > 0) {
             cache.shrink_to(self.http_cache_allowance());
         }
-        self.excess()
+        self.excess_by_disk()
     }
 
     /// Waits until the writer has removed the excess, or finds that writes pin the rest of the cache.

@@ -162,6 +162,8 @@ tables! {
     34 ARCHIVE: &[u8] => &[u8], "archive_v1";
     /// What may expire, by its due time: see [`super::objects::schedule`].
     35 SCHEDULE: &[u8] => (), "schedule_v1";
+    /// The disk and the serial of each payload file: see [`super::disks::Location`].
+    36 LOCATIONS: &[u8; 32] => (u64, u64), "locations_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

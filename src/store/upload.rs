@@ -8,7 +8,9 @@
 //!    the payload (content). A small payload is stored in the same commit as the record, or in an earlier commit. A
 //!    large payload is a file, which is synced with fsync before `finish` returns.
 
-use std::io::{self, BufWriter, Write};
+pub(crate) mod spill;
+
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +23,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
-use super::folder::TempFile;
+use self::spill::Spill;
 use super::payloads::pins::Pin;
-use super::payloads::tree::{GROUP, TREELESS_MAX, TreeHasher};
+use super::payloads::tree::{GROUP, TREELESS_MAX};
 use super::writer::queue::{PayloadRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
@@ -92,8 +94,7 @@ impl Store {
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
     pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreError> {
         if let Some(bytes) = self.shared.pins.peek_waiting(hash) {
-            let row =
-                PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), is_cache: false, _pin: Pin::new(&self.shared, hash) };
+            let row = PayloadRow::small(&self.shared, hash, bytes);
             self.shared.queue.send(Request::Payload(row, None)).await?;
         }
         Ok(())
@@ -160,7 +161,7 @@ impl Upload {
         self.is_fast = length == BLOCK;
         self.spilling = Some(spawn_blocking(move || {
             let _loan = loan;
-            before.map_or_else(|| Spill::new(&shared), Ok)?.absorb(&shared, &block)
+            before.map_or_else(|| Spill::new(&shared, block.len() as u64), Ok)?.absorb(&shared, &block)
         }));
         Ok(())
     }
@@ -174,7 +175,7 @@ impl Upload {
         let Self { shared, collected: mut bytes, size, spilling, booking, loan: _loan, .. } = self;
         if let Some(spilling) = spilling {
             let spill = spilling.await.map_err(io::Error::other)??;
-            return spawn_blocking(move || spill.finish(&shared, size, booking)).await.map_err(io::Error::other)?;
+            return spawn_blocking(move || finish_spill(&shared, spill, size, booking)).await.map_err(io::Error::other)?;
         }
         if size > INLINE_MAX as u64 {
             return spawn_blocking(move || finish_block(&shared, &bytes, booking)).await.map_err(io::Error::other)?;
@@ -186,7 +187,7 @@ impl Upload {
         // The bytes stay in memory until thousands of rows go into the tables at once.
         bytes.shrink_to_fit();
         if let Err(bytes) = shared.pins.await_record(hash, bytes.into()) {
-            let row = PayloadRow { hash, size, inline: Some(bytes), is_cache: false, _pin: Pin::new(&shared, hash) };
+            let row = PayloadRow::small(&shared, hash, bytes);
             shared.queue.send(Request::Payload(row, None)).await.map_err(io::Error::other)?;
         }
         Ok(Stored { hash, sha256, size, generation, pin })
@@ -195,68 +196,32 @@ impl Upload {
 
 /// Stores a payload of one block. Its file has no tree.
 fn finish_block(shared: &Arc<Shared>, block: &[u8], booking: Booking) -> io::Result<Stored> {
-    let room = shared.claim_room(block.len() as u64)?;
-    let data = shared.folder.temporary()?;
-    shared.folder.write(&data, 0, block)?;
-    drop(room);
-    let sha256 = Sha256Digest(Sha256::digest(block).into());
-    place(shared, ContentHash::of(block), sha256, block.len() as u64, &data, None, booking)
-}
-
-/// Makes the file of a payload durable, with its tree if it has one, and queues its row.
-pub(super) fn place(
-    shared: &Arc<Shared>,
-    hash: ContentHash,
-    sha256: Sha256Digest,
-    size: u64,
-    data: &TempFile,
-    outboard: Option<&TempFile>,
-    booking: Booking,
-) -> io::Result<Stored> {
-    let (pin, generation) = (Pin::new(shared, hash), shared.generation());
-    let row = PayloadRow { hash, size, inline: None, is_cache: false, _pin: Pin::new(shared, hash).with(booking) };
-    shared.pins.wait_until_spared(hash);
-    shared.folder.place(hash, data, outboard)?;
-    Handle::current().block_on(shared.queue.send(Request::Payload(row, None))).map_err(io::Error::other)?;
-    Ok(Stored { hash, sha256, size, generation, pin })
-}
-
-/// The file and tree of a payload of several blocks, as far as they are written.
-struct Spill {
-    data: TempFile,
-    length: u64,
-    outboard: TempFile,
-    sha256: Sha256,
-    tree: TreeHasher<BufWriter<Arc<std::fs::File>>>,
-}
-
-impl Spill {
-    fn new(shared: &Shared) -> io::Result<Self> {
-        let (data, outboard) = (shared.folder.temporary()?, shared.folder.temporary()?);
-        let tree = TreeHasher::new(BufWriter::with_capacity(64 << 10, Arc::clone(&outboard.file)));
-        Ok(Self { data, length: 0, outboard, sha256: Sha256::new(), tree })
-    }
-
-    fn absorb(mut self, shared: &Shared, block: &[u8]) -> io::Result<Self> {
-        let room = shared.claim_room(block.len() as u64)?;
-        shared.folder.write(&self.data, self.length, block)?;
+    let (hash, size, generation) = (ContentHash::of(block), block.len() as u64, shared.generation());
+    let row = shared.on_any_disk(size, &mut Vec::new(), |disk| {
+        let data = disk.temporary()?;
+        let room = shared.claim_room_in(&data, size, size)?;
+        data.file.write_around_cache(0, block)?;
         drop(room);
-        self.length += block.len() as u64;
-        self.sha256.update(block);
-        self.tree.update(block)?;
-        Ok(self)
-    }
+        shared.place(hash, size, &data, None)
+    })?;
+    queue(shared, row.with(booking), Sha256Digest(Sha256::digest(block).into()), generation)
+}
 
-    /// Makes the payload durable after its last block.
-    fn finish(self, shared: &Arc<Shared>, size: u64, booking: Booking) -> io::Result<Stored> {
-        if self.length != size {
-            return Err(io::Error::other("an earlier write of this upload failed"));
-        }
-        let (hash, mut writer) = self.tree.finish()?;
-        writer.flush()?;
-        let outboard = Some(&self.outboard).filter(|_| size > TREELESS_MAX as u64);
-        place(shared, hash, Sha256Digest(self.sha256.finalize().into()), size, &self.data, outboard, booking)
+/// Stores a payload of several blocks after the last one.
+fn finish_spill(shared: &Arc<Shared>, spill: Spill, size: u64, booking: Booking) -> io::Result<Stored> {
+    if spill.length() != size {
+        return Err(io::Error::other("an earlier write of this upload failed"));
     }
+    let generation = shared.generation();
+    let (row, sha256) = spill.place(shared)?;
+    queue(shared, row.with(booking), sha256, generation)
+}
+
+/// Queues the row of a file that was placed in that generation.
+pub(super) fn queue(shared: &Arc<Shared>, row: PayloadRow, sha256: Sha256Digest, generation: Generation) -> io::Result<Stored> {
+    let stored = Stored { hash: row.hash, sha256, size: row.size, generation, pin: Pin::new(shared, row.hash) };
+    Handle::current().block_on(shared.queue.send(Request::Payload(row, None))).map_err(io::Error::other)?;
+    Ok(stored)
 }
 
 #[cfg(test)]

@@ -185,8 +185,7 @@ mod tests {
             room.persist(Persist::default(), tokio::sync::oneshot::channel().0);
         }
         let hash = ContentHash([1; 32]);
-        let (inline, pin) = (Some(vec![0; 2 << 20].into()), super::super::Pin::new(&store.shared, hash));
-        let row = queue::PayloadRow { hash, size: 2 << 20, inline, is_cache: false, _pin: pin };
+        let row = queue::PayloadRow::small(&store.shared, hash, vec![0; 2 << 20].into());
         assert!(store.shared.queue.send(Request::Payload(row, None)).now_or_never().is_none(), "the queue is full");
         assert!(!gossip_cdn_protocol::Store::is_behind(&store));
     }

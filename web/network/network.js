@@ -6,6 +6,7 @@ import { calmly, follow, inTurn } from '../live.js';
 import { notice, problem } from '../notices.js';
 import { general, messages, network as texts } from '../texts.js';
 import { addButton, memberButtons } from './changes.js';
+import { showDisks } from './disks.js';
 import { NetworkMap } from './map.js';
 import { announceChanges, compare, inOrder, showMembers, withExchanges } from './members.js';
 import { showPlacement } from './placement.js';
@@ -15,12 +16,13 @@ export function networkView(place) {
   const [numbers, add] = [h('div'), h('span')];
   const table = h('div', { className: 'scroll', tabIndex: 0, role: 'group', 'aria-label': texts.table }, general.loading);
   const alone = h('div', { hidden: true }, notice(texts.alone));
+  const disks = h('section', { className: 'card', hidden: true });
   let members = [];
   let surveying = false;
   let states = new Map();
   let said = new Map();
   place.append(h('div', { className: 'title' }, h('h1', null, texts.title), h('div', { className: 'row' }, add, h('a', { className: 'button', href: '#/messages' }, messages.title))),
-    h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), numbers,
+    h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), numbers, disks,
     h('section', { className: 'card' }, h('h2', null, texts.gossip), h('p', { className: 'soft' }, texts.lead), map.element));
 
   // What members say of themselves is asked with every look, not with every hint: the node asks them, so it takes a moment longer.
@@ -34,9 +36,10 @@ export function networkView(place) {
     try {
       const asked = surveying ? survey().catch(() => said) : said;
       surveying = false;
-      const [known, told, placement] = await Promise.all([read('/members'), asked, read('/-/placement')]);
+      const [known, told, placement, further] = await Promise.all([read('/members'), asked, read('/-/placement'), read('/-/disks')]);
       said = told;
       showPlacement(numbers, placement, refresh);
+      showDisks(disks, further);
       members = known.members.filter(({ state }) => state !== 'forgotten' && state !== 'expelled');
       states = announceChanges(states, members);
       map.draw(members);

@@ -3,6 +3,7 @@
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::status::disks::{DiskResponse, DiskState};
 use gossip_cdn_schema::status::{Damage, Disk, StatusResponse};
 
 use super::Finding;
@@ -11,20 +12,20 @@ use crate::screen::bytes;
 /// With less room than this, a node counts as full. It refuses an upload before the last byte is taken.
 const LEAST_ROOM: u64 = 1 << 20;
 pub(super) const FREE_DISK: &str = "delete blobs, remove other files from the disk of the data folder, or give that folder a larger disk";
-pub(super) const CHECK_DISK: &str = "check the disk that holds the node's data folder: it may be failing";
+pub(super) const CHECK_DISK: &str = "check the node's disks: one may be failing";
 
 pub(super) fn damage(damage: &Damage) -> Finding {
     match (damage.missing, damage.found) {
         (0, 0) => Finding::fine("payloads", "no damaged files were found"),
         (0, found) => Finding::warning(
             "payloads",
-            format!("{found} damaged files were found since the node started; all are repaired or no longer needed"),
+            format!("{found} files were found damaged or gone since the node started; all are back or no longer needed"),
             CHECK_DISK,
         ),
         (missing, _) => Finding::fault(
             "payloads",
             format!("the copies of {} are damaged or gone from this node's disk, and have not been replaced yet", counted(missing, "file")),
-            "start a node that has a good copy, upload the same files again, or copy them back into the folder `payloads` and \
+            "bring back a disk that is offline, start a node that has a good copy, upload the same files again, or copy them back into the folder `payloads` and \
              restart the node; it keeps trying to repair them",
         ),
     }
@@ -107,9 +108,51 @@ pub(super) fn object_store(shown: &ObjectStoreResponse) -> Finding {
     }
 }
 
+/// A disk besides the data folder.
+pub(super) fn further_disk(path: &str, disk: &DiskResponse) -> Finding {
+    let (usage, why) = (format!("{} used, {} free", bytes(disk.used), bytes(disk.free)), disk.reason.as_deref().unwrap_or_default());
+    match disk.state {
+        DiskState::Offline => Finding::fault(
+            "disk",
+            format!("{path} is offline: {why}. Its files count as missing until it returns, or another node sends them"),
+            format!(
+                "mount or repair it, and the node uses it again. If you have replaced it, run `gossip-cdn disk add {path} --force`; to do \
+                 without it, run `gossip-cdn disk rm {path} --force`"
+            ),
+        ),
+        DiskState::Unmarked => Finding::fault(
+            "disk",
+            format!("{path} is not in use: {why}"),
+            format!("check that it is mounted, and run `gossip-cdn disk add {path}`; or remove it from --disk"),
+        ),
+        DiskState::Emptying if disk.reason.is_some() => {
+            Finding::fault("disk", format!("{path} cannot be emptied: {why}"), "add a disk, or delete files")
+        }
+        DiskState::Emptying => {
+            let detail = format!("{path} is being emptied: {} left", bytes(disk.used));
+            Finding::warning("disk", detail, format!("`gossip-cdn disk rm {path}` waits for that, and then removes it"))
+        }
+        DiskState::Online if disk.inherited => Finding::warning(
+            "disk",
+            format!("{path}: {usage}; it was an earlier node's disk, so files on it that this node does not know are kept"),
+            format!(
+                "in a closed network this ends when the node has all records from another one; otherwise `gossip-cdn disk add {path} \
+                 --force` deletes those files"
+            ),
+        ),
+        DiskState::Online if disk.looks_unmounted() => Finding::warning(
+            "disk",
+            format!("{path} is on the root file system, so its disk may not be mounted: {usage}"),
+            format!("run `gossip-cdn disk rm {path}`, mount the disk and add it again; if this is intended, give it a size"),
+        ),
+        DiskState::Online => Finding::fine("disk", format!("{path}: {usage}")),
+    }
+}
+
 pub(super) fn disk(disk: Option<&Disk>) -> Finding {
     let Some(&Disk { free, reserve, headroom }) = disk else { return Finding::unknown("disk", "the node does not report its free space") };
-    let detail = format!("{} free, of which {} are kept for metadata and {} in reserve", bytes(free), bytes(headroom), bytes(reserve));
+    let detail =
+        format!("data folder: {} free, of which {} are kept for metadata and {} in reserve", bytes(free), bytes(headroom), bytes(reserve));
     let remedy = format!("{FREE_DISK}; --reserve sets how much stays free");
     if free <= reserve {
         Finding::fault("disk", format!("{detail}: uploads are refused, and the node misses writes made at other nodes"), remedy)

@@ -190,6 +190,11 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE", help_heading = "Storage")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) space: Option<Size>,
+    /// Keep large files on this disk instead of in the data folder, and at most SIZE there; may be given several times.
+    /// After the node's first start, a new disk also needs `gossip-cdn disk add`
+    #[arg(long, value_name = "PATH[=SIZE]", env = "GOSSIP_CDN_DISK", value_delimiter = ',', help_heading = "Storage")]
+    #[serde(deserialize_with = "one_or_more")]
+    pub(super) disk: Vec<String>,
     /// Store large blobs in an object store (s3://BUCKET/PREFIX, gs://... or az://...), and use the local disk as a
     /// cache. The endpoint and credentials are read from the AWS_, GOOGLE_ or AZURE_ environment variables
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS", help_heading = "Storage")]

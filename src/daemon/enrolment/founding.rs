@@ -124,7 +124,7 @@ impl Opening<'_> {
 }
 
 /// Sorts the answers. One that does not count is added to the missing peers.
-fn round_of(answers: &mut Answers, secret: &NetworkSecret) -> (Round, Vec<Entrance>) {
+pub(super) fn round_of(answers: &mut Answers, secret: &NetworkSecret) -> (Round, Vec<Entrance>) {
     let (mut round, mut members) = (Round::default(), Vec::new());
     for standing in std::mem::take(&mut answers.standings) {
         match standing {

@@ -3,8 +3,8 @@
 //! Client traffic is counted as it happens. All other values are read from the protocol core and the store at each
 //! scrape.
 //!
-//! A key may have the right to read metrics and nothing else. So labels show only this node's identity and the names of
-//! its owner's buckets and sites: never an object's key, an access key, a client or another node.
+//! A key may have the right to read metrics and nothing else. So labels show only this node's identity, its disks, and
+//! the names of its owner's buckets and sites: never an object's key, an access key, a client or another node.
 
 mod counters;
 
@@ -16,6 +16,7 @@ use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::io::{LogStatus, MemberView, Misbehaviour, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::{MemberState, NodeId, wire};
+use gossip_cdn_schema::status::disks::{DiskResponse, DiskState, DisksResponse};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::exposition::{self, Samples, register_gauges};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
@@ -55,6 +56,7 @@ pub(crate) async fn metrics(
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
     disk(&mut registry, store);
+    further_disks(&mut registry, &service.disks());
     crate::origins::register(&mut registry, &sites.describe_cache());
     members(&mut registry, status, &snapshot.members);
     pools(&mut registry, &service, &state);
@@ -97,13 +99,30 @@ fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
 /// The file system of the data folder. If it cannot be queried, the other metrics are still exported.
 fn disk(registry: &mut Registry, store: &StoreSnapshot) {
     let Some(disk) = store.disk else { return };
+    let cached = store.usage.disks.values().fold(store.usage.cached_bytes, |rest, disk| rest.saturating_sub(disk.cached_bytes));
     let gauges = [
         ("disk_size_bytes", "Size of the file system that holds the data folder", disk.size),
         ("disk_free_bytes", "Free space on that file system, including the reserve", disk.free),
+        ("disk_cache_bytes", "Bytes of cached payloads in the data folder, which may be evicted", cached),
         ("disk_reserve_bytes", "Space that the node keeps free, even of metadata", disk.reserve),
         ("disk_headroom_bytes", "Space above the reserve that metadata may use, but uploads may not", disk.headroom),
     ];
     register_gauges(registry, &gauges);
+}
+
+/// The disks besides the data folder.
+fn further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) {
+    let by_path = |value: fn(&DiskResponse) -> u64| {
+        Samples::Gauges(disks.iter().map(|(path, disk)| (vec![("path", path.clone())], value(disk))).collect())
+    };
+    registry.register("payload_disk_used_bytes", "Bytes of payloads on each further disk, including cache", by_path(|disk| disk.used));
+    registry.register("payload_disk_free_bytes", "Bytes that each further disk can still take", by_path(|disk| disk.free));
+    let states = disks.iter().flat_map(|(path, disk)| {
+        DiskState::ALL.map(|state| (vec![("path", path.clone()), ("state", state.name().to_owned())], u64::from(disk.state == state)))
+    });
+    let unusable = disks.values().filter(|disk| matches!(disk.state, DiskState::Offline | DiskState::Unmarked)).count();
+    register_gauges(registry, &[("payload_disks_unusable", "Further disks that are offline or unmarked", unusable as u64)]);
+    registry.register("payload_disk_state", "1 for the present state of each further disk", Samples::Gauges(states.collect()));
 }
 
 /// The members and the voters, as this node sees them.

@@ -10,8 +10,8 @@ use crate::log::replica::Network;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
 
-/// A voter of a closed network that is no member loses its vote after this time. Either it was admitted only by a secret
-/// that has been replaced, or its claim is on its way, which takes less time.
+/// A voter of a closed network that is no member loses its vote after this time. Either it was admitted only by a
+/// secret that has been replaced, or its claim is on its way, which takes less time.
 const STRANGER_GRACE: Duration = Duration::from_secs(5);
 
 impl Network for Membership {

@@ -86,6 +86,13 @@ impl<S: Store> Node<S> {
             || self.log.founding().is_some() && self.log.is_only_voter()
     }
 
+    /// Whether this node is complete, and has stored all records of a voter and of a trusted member since its start.
+    /// Unlike the other questions here, being alone never answers this one.
+    pub fn has_all_records(&self) -> bool {
+        let has_reconciled = self.readiness.reconciled_with_voter.is_some_and(|last| self.is_stored(last));
+        has_reconciled && self.readiness.has_compared_records && self.log.is_synchronised() && self.log.is_complete()
+    }
+
     /// Whether this node has compared its records and its ledger with those of another node since its start. It need
     /// not, if all members from which it would take them have failed to answer.
     pub fn has_compared_state(&self) -> bool {

@@ -268,7 +268,11 @@ async fn fetch_large(route: &Route, store: &Store, mut throttle: Throttle, missi
         }
         let part = match incoming.next().await {
             Next::Part(part) => part,
-            Next::Whole => return incoming.finish().await.map_err(|fault| local(missing, &fault)),
+            Next::Whole => {
+                // If a disk has failed, the next transfer chooses another one.
+                let failed = |error| if matches!(error, PutError::Incomplete) { FetchError::Busy } else { local(missing, &error) };
+                return incoming.finish().await.map_err(failed);
+            }
             // The payload came another way, or is no longer needed. The holder is not at fault.
             Next::Over => return incoming.finish().await.map_err(|_| FetchError::Busy),
         };

@@ -3,7 +3,7 @@
 use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::io::{MemberView, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
-use gossip_cdn_store::{DamageCounts, Disk, ListPage, ListQuery, Order, Store, TrafficCounts, Usage};
+use gossip_cdn_store::{DamageCounts, FileSystem, ListPage, ListQuery, Order, Store, TrafficCounts, Usage};
 
 use crate::{Error, Service};
 
@@ -28,7 +28,7 @@ pub struct StoreSnapshot {
     /// The bytes that the node offers to the network.
     pub space: u64,
     /// The file system of the data folder; `None` if it cannot be queried.
-    pub disk: Option<Disk>,
+    pub disk: Option<FileSystem>,
     /// The damage that it has found and repaired.
     pub damage: DamageCounts,
     /// The payload bytes that came from other nodes.
@@ -85,7 +85,7 @@ impl StoreSnapshot {
         Self {
             usage: store.usage(),
             space: store.space().given,
-            disk: store.disk().ok(),
+            disk: store.file_system().ok(),
             damage: store.damage(),
             traffic: store.traffic(),
             commits: store.commits(),

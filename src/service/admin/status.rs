@@ -84,7 +84,8 @@ impl Service {
             scrub: surroundings.scrub,
             jobs: surroundings.jobs,
             misbehaviour,
-            disk: self.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve, headroom: disk.headroom }),
+            disks: self.disks(),
+            disk: self.store.file_system().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve, headroom: disk.headroom }),
         })
     }
 }

@@ -96,7 +96,7 @@ impl Blobs {
     }
 
     fn check_room(&self, bytes: u64) -> Result<(), Error> {
-        if self.store.room_for(bytes).map_err(Error::Disk)? { Ok(()) } else { Err(Error::DiskFull) }
+        if self.store.room_for(bytes).map_err(Error::Disk)? { Ok(()) } else { Err(Error::of_disk(self.store.lack_of_room())) }
     }
 
     /// Checks the room. If the remote tier is about to free some, waits for that, because many clients cannot read a

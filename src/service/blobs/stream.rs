@@ -119,6 +119,10 @@ impl Reader {
                 Source::File(file, _) => (file.clone(), self.end.min(file.size())),
                 Source::Arriving(arriving, _) => {
                     let verified = arriving.wait_beyond(self.offset).await;
+                    if verified.is_err() && arriving.has_left_its_disk() {
+                        self.source = Box::pin(self.replacement()).await?;
+                        continue;
+                    }
                     let stalled = || io::Error::new(io::ErrorKind::TimedOut, "the transfer of the blob from another node was interrupted");
                     (arriving.file(), verified.map_err(|_| stalled())?.min(self.end))
                 }

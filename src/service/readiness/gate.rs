@@ -38,7 +38,7 @@ impl Gate {
 }
 
 /// Returns when the core has a state for which `holds` is true.
-pub(super) async fn until(driver: &Handle, holds: impl Fn(&Node<Store>, Now) -> bool + Copy + Send + 'static) {
+pub(crate) async fn until(driver: &Handle, holds: impl Fn(&Node<Store>, Now) -> bool + Copy + Send + 'static) {
     // The core does not answer while the store is being reopened.
     while driver.look(move |node, now| holds(node, now)).await.ok() != Some(true) {
         sleep(LOOK).await;

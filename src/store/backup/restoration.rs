@@ -9,8 +9,9 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufWriter, Read, Write as _};
+use std::io::{self, BufRead, Read};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, Member};
@@ -19,14 +20,17 @@ use tokio::sync::mpsc;
 
 use super::{missing, predecessor, present};
 use crate::database::Database;
+use crate::disks::disk::Disk;
+use crate::disks::file::TempFile;
 use crate::folder::faults::Faults;
 use crate::folder::{self, Folder, at};
 use crate::payloads::damage::{Evidence, Noted};
-use crate::payloads::tree::{TREELESS_MAX, TreeHasher};
+use crate::payloads::presence;
+use crate::payloads::tree::{TREELESS_MAX, TreeFile};
 use crate::view::{Memtables, View};
 use crate::writer::committer::Committer;
 use crate::writer::queue::{PayloadRow, Request};
-use crate::{INLINE_MAX, OpenError, Options, Pin, Store, opening, tables, unless_damaged};
+use crate::{DiskSetting, INLINE_MAX, OpenError, Options, Store, opening, tables, unless_damaged};
 
 /// Memory for the database's pages, in bytes.
 const CACHE: usize = 64 << 20;
@@ -67,9 +71,10 @@ impl Restoration {
     }
 
     /// Begins with a dump, whose hash the caller has checked, and copies its payloads. With `is_local`, it leaves out
-    /// those that the old node did not have. Any database in the folder is replaced.
+    /// those that the old node did not have. Any database in the folder is replaced. The large payloads go to `disks`,
+    /// if there are any.
     pub fn of_dump(
-        dir: &Path,
+        (dir, disks): (&Path, &[DiskSetting]),
         cluster: &str,
         fresh_key: [u8; 32],
         dump: impl BufRead,
@@ -78,13 +83,18 @@ impl Restoration {
     ) -> Result<(Self, Imported), OpenError> {
         let folder = Folder::claim(dir, cluster, Faults::default())?;
         let listed = in_database(dir, || load(&folder, fresh_key, dump, is_local))?;
-        let (mut imported, mut for_database) = (Imported::default(), Vec::new());
+        let (mut imported, mut for_database, mut for_disks) = (Imported::default(), Vec::new(), Vec::new());
         for (hash, size, was_here) in listed {
             if size <= INLINE_MAX as u64 {
                 for_database.push((hash, size, was_here));
                 continue;
+            } else if !disks.is_empty() {
+                for_disks.push((hash, size, was_here));
+                continue;
             }
-            let is_intact = at(dir, source(hash).and_then(|file| file.map(|file| copy_file(&folder, hash, size, file)).transpose()))?;
+            let place = |(data, tree): (TempFile, Option<TempFile>)| folder.disk.place(hash, &data, tree.as_ref()).map(|()| true);
+            let copy = |file| copy_file(&folder.disk, hash, size, &file)?.map_or(Ok(false), place);
+            let is_intact = at(dir, source(hash).and_then(|file| file.map(copy).transpose()))?;
             if imported.count(is_intact, was_here) && !was_here {
                 for_database.push((hash, size, was_here));
             }
@@ -95,6 +105,10 @@ impl Restoration {
         let mut restoration = Self::open(dir, cluster, fresh_key)?;
         for payloads in for_database.chunks(PAYLOADS_AT_ONCE) {
             in_database(dir, || restoration.commit(payloads, source, &mut imported))?;
+        }
+        restoration.attach(disks).map_err(|error| OpenError::Io { path: dir.to_owned(), source: io::Error::other(error) })?;
+        for payloads in for_disks.chunks(PAYLOADS_AT_ONCE) {
+            in_database(dir, || restoration.commit_on_disks(payloads, source, &mut imported))?;
         }
         Ok((restoration, imported))
     }
@@ -113,13 +127,43 @@ impl Restoration {
             let is_intact = inline.as_ref().map(|bytes| ContentHash::of(bytes) == hash);
             if size > INLINE_MAX as u64 || imported.count(is_intact, was_here) {
                 let size = inline.as_ref().map_or(size, |bytes| bytes.len() as u64);
-                let row = PayloadRow { hash, size, inline, is_cache: false, _pin: Pin::new(&self.store.shared, hash) };
+                let row = PayloadRow { inline, ..PayloadRow::of_file(&self.store.shared, hash, size, Default::default()) };
                 batch.push(Request::Payload(row, None));
             } else {
                 lost.insert(hash, Evidence::Inline);
             }
         }
-        self.committer.write(batch, BTreeSet::new(), &lost);
+        self.write(batch, &lost)
+    }
+
+    /// Fails unless all disks can be used.
+    fn attach(&self, disks: &[DiskSetting]) -> Result<(), String> {
+        self.store.attach_disks(disks).map_err(|error| error.to_string())?;
+        let unusable = self.store.disks().into_iter().find_map(|disk| Some(format!("Disk {}: {}", disk.path.display(), disk.reason?)));
+        unusable.map_or(Ok(()), Err)
+    }
+
+    /// Stores large payloads on the further disks. One that a disk has already is not copied.
+    fn commit_on_disks(&mut self, payloads: &[(ContentHash, u64, bool)], source: Source<'_>, imported: &mut Imported) -> Result<(), Error> {
+        let (shared, mut batch) = (&self.store.shared, Vec::new());
+        for &(hash, size, was_here) in payloads {
+            let copy = |file: File| {
+                shared.on_any_disk(size, &mut Vec::new(), |disk| {
+                    let Some((data, tree)) = copy_file(disk, hash, size, &file)? else { return Ok(None) };
+                    data.grow(shared.usage_of(disk), size, 0)?;
+                    shared.place(hash, size, &data, tree.as_ref()).map(Some)
+                })
+            };
+            let found = shared.disks.further().iter().find_map(|disk| presence::recognise(shared, disk, hash).ok()?);
+            let row = if found.is_some() { Some(found) } else { source(hash)?.map(copy).transpose()? };
+            imported.count(row.as_ref().map(Option::is_some), was_here);
+            batch.extend(row.flatten().map(|row| Request::Payload(row, None)));
+        }
+        self.write(batch, &Noted::new())
+    }
+
+    fn write(&mut self, batch: Vec<Request>, lost: &Noted) -> Result<(), Error> {
+        self.committer.write(batch, BTreeSet::new(), lost);
         self.committer.error.clone().map_or(Ok(()), |error| Err(io::Error::other(error).into()))
     }
 
@@ -177,7 +221,7 @@ fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<
 /// had it.
 fn load(folder: &Folder, key: [u8; 32], mut dump: impl BufRead, is_local: bool) -> Result<Vec<(ContentHash, u64, bool)>, Error> {
     folder.remove_database()?;
-    let db = Database::new(CACHE, std::sync::Arc::default(), Faults::default()).open(&folder.temporary_database())?;
+    let db = Database::new(CACHE, Arc::default(), Faults::default()).open(&folder.temporary_database())?;
     opening::change(&db, Durability::Immediate, |transaction| {
         tables::make(transaction)?;
         while let Some(&table) = dump.fill_buf()?.first() {
@@ -210,22 +254,12 @@ fn read_small(file: File) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// Copies a large payload into the folder, with its tree. Returns false if the file is not that payload.
-fn copy_file(folder: &Folder, hash: ContentHash, size: u64, source: File) -> io::Result<bool> {
+/// Copies a large payload into a temporary file, with its tree if it needs one. `None` if the file is not that payload.
+fn copy_file(disk: &Arc<Disk>, hash: ContentHash, size: u64, source: &File) -> io::Result<Option<(TempFile, Option<TempFile>)>> {
     if source.metadata()?.len() != size {
-        return Ok(false);
+        return Ok(None);
     }
-    let (data, outboard) = (folder.temporary()?, folder.temporary()?);
-    let (mut tree, mut block) = (TreeHasher::new(BufWriter::new(&*outboard.file)), Vec::new());
-    while (&source).take(TREELESS_MAX as u64).read_to_end(&mut block)? > 0 {
-        tree.update(&block)?;
-        (&*data.file).write_all(&block)?;
-        block.clear();
-    }
-    let (found, mut writer) = tree.finish()?;
-    writer.flush()?;
-    if found == hash {
-        folder.place(hash, &data, Some(&outboard).filter(|_| size > TREELESS_MAX as u64))?;
-    }
-    Ok(found == hash)
+    let data = disk.temporary()?;
+    let (found, outboard) = TreeFile::of(source, size, disk.temporary()?, |offset, block| data.file.write(offset, block))?;
+    Ok((found == hash).then(|| (data, (size > TREELESS_MAX as u64).then_some(outboard))))
 }

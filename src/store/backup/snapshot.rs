@@ -15,8 +15,9 @@ use super::{missing, predecessor, present};
 use crate::view::View;
 use crate::{INLINE_MAX, Identity, Pin, Store, Usage, reading, tables};
 
-/// The tables that a dump leaves out: the small payloads, and the state of the remote tier.
-const OMITTED_TABLES: [u8; 6] = [
+/// The tables that a dump leaves out: the small payloads, the locations of files, and the state of the remote tier.
+const OMITTED_TABLES: [u8; 7] = [
+    tables::LOCATIONS.number,
     tables::INLINE.number,
     tables::SLICES.number,
     tables::UNSENT.number,
@@ -112,7 +113,7 @@ impl Snapshot {
                 true => Ok(()),
                 false => write_row(sink, table, key, value),
             })?;
-            let usage = tables::to_json(&[], &Usage { remote: None, ..self.usage.clone() })?;
+            let usage = tables::to_json(&[], &Usage { remote: None, disks: Default::default(), ..self.usage.clone() })?;
             write_row(sink, tables::META.number, tables::USAGE.as_bytes(), &usage)?;
             if let Some(member) = predecessor(&self.view, &self.identity)? {
                 write_row(sink, tables::MEMBERS.number, member.id.0.as_bytes(), &tables::to_json(&[], &member)?)?;

@@ -13,7 +13,7 @@ fn restored(dump: &[u8], payloads: &[(ContentHash, &[u8])], is_local: bool) -> (
     let dir = tempfile::tempdir().unwrap();
     payloads.iter().for_each(|(hash, bytes)| std::fs::write(dir.path().join(hash.to_string()), bytes).unwrap());
     let source = |hash: ContentHash| Ok(File::open(dir.path().join(hash.to_string())).ok());
-    let (restoration, imported) = Restoration::of_dump(&dir.path().join("data"), CLUSTER, [9; 32], dump, &source, is_local).unwrap();
+    let (restoration, imported) = Restoration::of_dump((&dir.path().join("data"), &[]), CLUSTER, [9; 32], dump, &source, is_local).unwrap();
     (restoration.finish(true).unwrap(), imported, dir)
 }
 

@@ -30,14 +30,14 @@ pub(super) fn write(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
 
 /// Sets whether writes to an open file go around the cache.
 #[cfg(target_os = "linux")]
-fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
+pub(super) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
     let mut flags = rustix::fs::fcntl_getfl(file)?;
     flags.set(rustix::fs::OFlags::DIRECT, is_direct);
     Ok(rustix::fs::fcntl_setfl(file, flags)?)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn set_direct(_: &File, is_direct: bool) -> io::Result<()> {
+pub(super) fn set_direct(_: &File, is_direct: bool) -> io::Result<()> {
     if is_direct { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
 }
 

@@ -126,8 +126,8 @@ impl Store {
     /// The rows that only the journal has. Opening a journal changes it, so this reads a copy.
     fn journal_of(&self, folder: &Path, database: &redb::Database) -> Result<Memtables, Error> {
         let Some(key) = opening::journal_key(database)? else { return Ok(Memtables::default()) };
-        let (first, copy) = (tables::journaled(&database.begin_read()?)?, self.shared.folder.temporary()?);
-        io::copy(&mut File::open(folder.join("journal"))?, &mut &*copy.file)?;
+        let (first, copy) = (tables::journaled(&database.begin_read()?)?, self.shared.folder.disk.temporary()?);
+        fs::copy(folder.join("journal"), copy.path())?;
         let (journal, bodies) = Journal::open(copy.path(), key, first, CAPACITY, Default::default())?;
         let rows = Memtable::default();
         (first..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
@@ -160,18 +160,24 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a large payload from the files that were set aside, if they have it. Returns whether it has done so, or
-    /// another caller has meanwhile. Blocks.
+    /// Takes a large payload from the files that were set aside, or from a further disk whose files the database may
+    /// not list yet. Returns whether it has done so, or another caller has meanwhile. Blocks.
     pub fn adopt(&self, hash: ContentHash) -> bool {
-        let folders = self.set_aside();
-        if folders.is_empty() {
+        let (folders, disks) = (self.set_aside(), self.shared.disks.further());
+        let disks = Vec::from_iter(disks.iter().filter(|disk| disk.may_have_unlisted_files()));
+        if folders.is_empty() && disks.is_empty() {
             return false;
         }
+        for disk in disks {
+            if let Err(error) = presence::restore(&self.shared, disk, hash) {
+                tracing::debug!(%hash, %error, "cannot use a file that a disk already has");
+            }
+        }
         let _turn = ADOPTING.lock();
-        let path = self.shared.folder.payload(hash);
+        let path = self.shared.folder.disk.payload(hash);
         let within = path.strip_prefix(&self.shared.folder.dir).unwrap_or(&path);
         for found in folders.iter().map(|folder| folder.join(within)).filter(|found| found.exists() && !path.exists()) {
-            if let Err(error) = fs::rename(&found, &path).and_then(|()| presence::restore(&self.shared, hash)) {
+            if let Err(error) = fs::rename(&found, &path).and_then(|()| presence::restore(&self.shared, &self.shared.folder.disk, hash)) {
                 tracing::warn!(%hash, %error, "cannot use a file that was set aside");
                 fs::rename(&path, found.with_extension("damaged")).ok();
             }

@@ -21,7 +21,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::arriving::Arriving;
-use crate::folder::{Partial, TempFile};
+use crate::disks::disk::Disk;
+use crate::disks::file::TempFile;
+use crate::disks::shelves::Partial;
 use crate::payloads::tree::Tree;
 use crate::{Shared, Store};
 
@@ -72,6 +74,11 @@ impl Arrival {
         Self { hash, size, data, outboard, changed, readers, placed: Arc::default(), state: Mutex::new(state) }
     }
 
+    /// Creates the files on the best disk.
+    fn begin(shared: &Shared, hash: ContentHash, size: u64) -> std::io::Result<Self> {
+        shared.on_any_disk(size, &mut Vec::new(), |disk| disk.partial(hash, size)).map(|files| Self::new(hash, size, files, Vec::new()))
+    }
+
     pub(crate) fn state(&self) -> MutexGuard<'_, ArrivalState> {
         self.state.lock()
     }
@@ -120,11 +127,6 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    /// Takes over what an earlier run left in `partial/`.
-    pub(crate) fn go_on_with(&self, left: BTreeMap<ContentHash, Partial>) {
-        self.known.lock().left = left;
-    }
-
     /// Whether a transfer of that payload has begun, in this run or an earlier one.
     pub(crate) fn has_begun(&self, hash: ContentHash) -> bool {
         let known = self.known.lock();
@@ -153,20 +155,33 @@ impl Arrivals {
             if let Some(arrival) = self.join_known(hash, size)? {
                 return Ok(arrival);
             }
-            resumed = self.resume(shared, hash, size);
+            resumed = self.resume(hash, size);
         }
         let received = resumed.as_ref().map_or(0, |arrival| arrival.state().parts.received());
-        shared.require_room(size - received).map_err(no_room)?;
+        let is_resumed = resumed.is_some();
+        // This may wait for a disk, so it comes before the lock.
+        let mine = resumed.map_or_else(|| Arrival::begin(shared, hash, size), Ok).map_err(no_room)?;
+        let admitted = match mine.data.disk() {
+            disk if disk.is_further() => mine.data.grow(shared.usage_of(disk), size, 0),
+            _ => shared.require_room(size - received),
+        };
         let mut known = self.known.lock();
         // Another transfer may have been faster, and the payload may no longer be missing.
         let faster = known.arriving.get(&hash).filter(|arrival| arrival.size == size).map(Arc::clone);
-        let fresh = match (faster, resumed) {
-            (Some(arrival), _) => arrival,
-            (None, Some(resumed)) if known.left.remove(&hash).is_some() => {
+        if faster.is_some() || admitted.is_err() && (!is_resumed || mine.data.disk().is_further()) {
+            mine.discard(&mine.state());
+            known.left.remove(&hash).into_iter().for_each(Partial::remove);
+        }
+        let fresh = match faster {
+            Some(arrival) => arrival,
+            None => {
+                admitted.map_err(no_room)?;
+                if is_resumed && known.left.remove(&hash).is_none() {
+                    return Err(StoreError(format!("payload {hash} is no longer needed")));
+                }
                 shared.traffic.lock().resumed += received;
-                Arc::new(resumed)
+                Arc::new(mine)
             }
-            (None, _) => Arc::new(Arrival::new(hash, size, shared.folder.partial(hash, size).map_err(no_room)?, Vec::new())),
         };
         fresh.state().transfers += 1;
         known.arriving.insert(hash, Arc::clone(&fresh));
@@ -207,11 +222,11 @@ impl Arrivals {
     }
 
     /// Reads what an earlier run left, and keeps what matches the hash.
-    fn resume(&self, shared: &Shared, hash: ContentHash, size: u64) -> Option<Arrival> {
+    fn resume(&self, hash: ContentHash, size: u64) -> Option<Arrival> {
         let left = self.known.lock().left.get(&hash).cloned()?;
         let read = || {
-            let (data, outboard) = shared.folder.open_partial(&left)?;
-            let here = Tree { hash, size, outboard: &outboard.file }.verified(&data.file)?;
+            let (data, outboard) = left.open()?;
+            let here = Tree { hash, size, outboard: &outboard.file }.verified(&data.file, data.file.length()?)?;
             Ok::<_, std::io::Error>(Arrival::new(hash, size, (data, outboard), here))
         };
         read().inspect_err(|error| tracing::warn!(%hash, %error, "cannot resume a partial download; restarting it from the beginning")).ok()
@@ -259,7 +274,16 @@ impl Arrivals {
         }
     }
 
-    /// Keeps the good parts of a damaged payload for the transfer that fetches it again, unless it is arriving already.
+    /// Forgets the unfinished payloads on a disk, so that their next transfers choose another one.
+    pub(crate) fn forget_on(&self, disk: &Disk) {
+        let known = self.known.lock();
+        let open = known.arriving.iter().map(|(hash, arrival)| (*hash, arrival.data.disk().id));
+        let all = Vec::from_iter(open.chain(known.left.iter().map(|(hash, left)| (*hash, left.disk.id))));
+        drop(known);
+        all.into_iter().filter(|(_, id)| *id == disk.id).for_each(|(hash, _)| self.forget(hash));
+    }
+
+    /// Keeps the good parts of a payload for its next transfer, unless it is arriving already.
     pub(crate) fn keep(&self, hash: ContentHash, left: Partial) {
         let mut known = self.known.lock();
         let surplus = if known.arriving.contains_key(&hash) { Some(left) } else { known.left.insert(hash, left) };

@@ -91,6 +91,11 @@ impl Arriving {
         }
     }
 
+    /// Whether its transfers have left a further disk, so that another transfer may bring the payload.
+    pub fn has_left_its_disk(&self) -> bool {
+        self.arrival.data.disk().is_further() && self.arrival.state().over
+    }
+
     /// The holder that is sending the payload, or one of them if there are several. `None` until that is known.
     pub fn source(&self) -> Option<NodeId> {
         self.arrival.state().holders.first().copied()
@@ -99,6 +104,6 @@ impl Arriving {
     /// A reader of the bytes that have arrived. It keeps working after the file has got its final name.
     pub fn file(&self) -> FileReader {
         let Arrival { hash, size, data, outboard, .. } = &*self.arrival;
-        FileReader::of_transfer(Arc::clone(&self.checksums), *hash, *size, Arc::clone(&data.file), Arc::clone(&outboard.file))
+        FileReader::of_transfer(Arc::clone(&self.checksums), *hash, *size, data.file.clone(), outboard.file.clone())
     }
 }

@@ -108,12 +108,14 @@ impl Assembly {
         let Some(prefix) = prefix.take().filter(|prefix| usize::from(prefix.parts) == parts.len()) else { return Ok(None) };
         let (hash, rest) = prefix.tree.finish()?;
         self.open_tree()?.write_all(&rest)?;
-        let link = |name| shared.folder.link(&self.dir.join(name));
+        let link = |name| shared.folder.disk.link(self.dir.join(name));
         // Some file systems have no hard links.
         let (Ok(data), Ok(tree)) = (link(SHARED), link(TREE)) else { return Ok(None) };
         // A part that failed may have left a hole behind the last one.
-        data.file.set_len(prefix.length)?;
-        upload::place(shared, hash, Sha256Digest(prefix.sha256.finalize().into()), prefix.length, &data, Some(&tree), booking).map(Some)
+        data.file.set_length(prefix.length)?;
+        let generation = shared.generation();
+        let row = shared.place(hash, prefix.length, &data, Some(&tree))?.with(booking);
+        upload::queue(shared, row, Sha256Digest(prefix.sha256.finalize().into()), generation).map(Some)
     }
 
     fn close_if_filled_with(&self, parts: &[StoredPart]) -> bool {

@@ -7,16 +7,12 @@
 //! The number of reports is bounded by the number of running reads, plus one batch of [`super::presence`].
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::ContentHash;
 use parking_lot::Mutex;
 
+use crate::disks::Location;
 use crate::remote::ObjectName;
 
 /// What was found to be damaged.
@@ -24,31 +20,12 @@ use crate::remote::ObjectName;
 pub(crate) enum Evidence {
     /// The bytes inside the database.
     Inline,
-    /// This file, or the tree beside it. The file is held open, so that no other can pass for it.
-    File(Arc<File>),
-    /// The file is missing.
-    NoFile,
+    /// This file, or the tree beside it.
+    File(Location),
+    /// This file is gone, or its disk is offline.
+    NoFile(Location),
     /// This object of the remote tier, or its tree.
     Object(ObjectName),
-}
-
-impl Evidence {
-    /// Whether the file at `path` is still the one that was found damaged, or still missing.
-    pub(crate) fn holds(&self, path: &Path) -> io::Result<bool> {
-        let named = match std::fs::metadata(path) {
-            Ok(named) => Some(named),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
-        Ok(match (self, named) {
-            (Self::File(file), Some(named)) => {
-                let found = file.metadata()?;
-                (found.dev(), found.ino()) == (named.dev(), named.ino())
-            }
-            (Self::NoFile | Self::Inline, Some(_)) | (Self::Object(_), _) => false,
-            (Self::File(_) | Self::NoFile | Self::Inline, None) => true,
-        })
-    }
 }
 
 /// Counts of the damage found and repaired since the start.
@@ -75,8 +52,6 @@ pub(crate) struct Damages {
     noted: Mutex<Noted>,
     /// Whether anything is noted. While nothing is, readers do not take the lock.
     any: AtomicBool,
-    /// Whether a reader has missed a file since the last check of all files.
-    missed_file: AtomicBool,
     counts: Mutex<DamageCounts>,
 }
 
@@ -104,16 +79,6 @@ impl Damages {
         let mut noted = self.noted.lock();
         noted.retain(|hash, _| !looked_at.contains_key(hash));
         self.any.store(!noted.is_empty(), Ordering::Release);
-    }
-
-    /// Notes that a reader did not find a file, so that others may be gone too.
-    pub(crate) fn note_missed_file(&self) {
-        self.missed_file.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether a reader has missed a file since the last call.
-    pub(crate) fn take_missed_file(&self) -> bool {
-        self.missed_file.swap(false, Ordering::Relaxed)
     }
 
     /// Changes or reads the counts.

@@ -3,22 +3,28 @@
 //! 1. The unit of verification is a group of 16 KiB. A group is compared with its BLAKE3 hash when it is first read,
 //!    and afterwards with a cheaper checksum ([`super::checksums`]).
 //! 2. The bytes that are returned are those that were verified, not a second reading of them.
-//! 3. Only the hash can condemn a copy. The copy then counts as missing ([`super::damage`]).
+//! 3. Only the hash can condemn a copy. The copy then counts as missing ([`super::damage`]). So does one on a disk that
+//!    has gone offline.
+//! 4. A file on a further disk is opened by the first read, because only reads may block.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
 
+use super::PayloadReader;
 use super::buffers::Buffer;
 use super::checksums::Checksums;
 use super::medium::Medium;
 use super::tree::{self, TREELESS_MAX, Tree};
 use crate::Shared;
+use crate::disks::Location;
+use crate::disks::disk::Disk;
+use crate::disks::file::DiskFile;
 use crate::remote::object::RemoteObject;
 
 /// Why bytes cannot be read.
@@ -40,9 +46,34 @@ pub struct FileReader {
     checksums: Arc<Checksums>,
     hash: ContentHash,
     size: u64,
+    files: Arc<OnceLock<Files>>,
+}
+
+/// A payload that is open.
+#[derive(Clone)]
+pub(super) struct Files {
     pub(super) medium: Medium,
     /// `None` if the payload is so short that it has no tree. Then its hash is compared with all of it.
-    pub(super) tree: Option<Arc<File>>,
+    pub(super) tree: Option<DiskFile>,
+}
+
+impl Files {
+    /// Adds the tree on that disk to the file or object of a payload. Returns `None` and notes the damage if the tree
+    /// is gone or the file has another length.
+    pub(super) fn with_tree(
+        shared: &Shared,
+        disk: &Arc<Disk>,
+        (hash, size): (ContentHash, u64),
+        medium: Medium,
+    ) -> io::Result<Option<Self>> {
+        let has_tree = size > TREELESS_MAX as u64;
+        let tree = if has_tree { disk.open(disk.outboard(hash))? } else { None };
+        if has_tree != tree.is_some() || matches!(&medium, Medium::File(file, _) if file.length().is_ok_and(|length| length != size)) {
+            shared.note_damage(hash, medium.evidence());
+            return Ok(None);
+        }
+        Ok(Some(Self { medium, tree }))
+    }
 }
 
 impl std::fmt::Debug for FileReader {
@@ -52,32 +83,47 @@ impl std::fmt::Debug for FileReader {
 }
 
 impl FileReader {
-    /// Begins to read the file or object of a payload, with its tree. Returns `None` and notes the damage if the tree is
-    /// gone or the file has another length.
-    pub(super) fn open(shared: &Arc<Shared>, hash: ContentHash, size: u64, medium: Medium) -> io::Result<Option<Self>> {
-        let has_tree = size > TREELESS_MAX as u64;
-        let tree = match has_tree.then(|| File::open(shared.folder.outboard(hash))).transpose() {
-            Ok(tree) => tree.map(Arc::new),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
-        if has_tree != tree.is_some()
-            || matches!(&medium, Medium::File(file) if file.metadata().is_ok_and(|metadata| metadata.len() != size))
-        {
-            shared.note_damage(hash, medium.evidence());
-            return Ok(None);
-        }
-        Ok(Some(Self { shared: Arc::downgrade(shared), checksums: Arc::clone(&shared.checksums), hash, size, medium, tree }))
+    /// Without `files`, the first read opens them.
+    pub(super) fn new(shared: &Arc<Shared>, hash: ContentHash, size: u64, files: Option<Files>) -> Self {
+        let files = Arc::new(files.map(OnceLock::from).unwrap_or_default());
+        Self { shared: Arc::downgrade(shared), checksums: Arc::clone(&shared.checksums), hash, size, files }
     }
 
     /// Reads the groups that a transfer has written so far. It notes no damage, because the store has no copy yet.
-    pub(crate) fn of_transfer(checksums: Arc<Checksums>, hash: ContentHash, size: u64, file: Arc<File>, tree: Arc<File>) -> Self {
-        Self { shared: Weak::new(), checksums, hash, size, medium: Medium::File(file), tree: Some(tree) }
+    pub(crate) fn of_transfer(checksums: Arc<Checksums>, hash: ContentHash, size: u64, file: DiskFile, tree: DiskFile) -> Self {
+        let files = Files { medium: Medium::File(file, Location::default()), tree: Some(tree) };
+        Self { shared: Weak::new(), checksums, hash, size, files: Arc::new(files.into()) }
+    }
+
+    /// Opens the files, unless they are open. Blocks.
+    pub(super) fn files(&self) -> Result<&Files, ReadError> {
+        if let Some(files) = self.files.get() {
+            return Ok(files);
+        }
+        let shared = self.shared.upgrade().ok_or(ReadError::Damaged)?;
+        let Some(PayloadReader::File(opened)) = super::open_now(&shared, self.hash).map_err(io::Error::other)? else {
+            return Err(ReadError::Damaged);
+        };
+        let files = opened.files.get().cloned().ok_or(ReadError::Damaged)?;
+        // The cache could not look at the file before it was open.
+        shared.hot.keep(self.hash, PayloadReader::File(opened));
+        Ok(self.files.get_or_init(|| files))
+    }
+
+    /// Runs `work` where the disk wants it, so that its many small reads need not each change threads.
+    fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static) -> Result<T, ReadError> {
+        match &self.files()?.medium {
+            Medium::File(file, _) if !file.disk().is_at_hand() => {
+                let reader = self.clone();
+                file.disk().run(move || Ok(work(&reader))).map_err(|error| self.judge(error))?
+            }
+            Medium::File(..) | Medium::Object(_) => work(self),
+        }
     }
 
     /// The object that it reads, if it reads from the remote tier.
     pub(crate) fn object(&self) -> Option<&RemoteObject> {
-        if let Medium::Object(object) = &self.medium { Some(object) } else { None }
+        if let Medium::Object(object) = &self.files.get()?.medium { Some(object) } else { None }
     }
 
     /// Whether it reads from the remote tier.
@@ -93,10 +139,14 @@ impl FileReader {
     /// Reads `length` bytes from `offset` on, and verifies them. Blocks.
     pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadError> {
         let wanted = self.range(offset, length)?;
+        self.on_disk(move |reader| reader.read_range(wanted))
+    }
+
+    fn read_range(&self, wanted: Range<u64>) -> Result<Bytes, ReadError> {
         let groups = tree::groups(&wanted, self.size);
         // A CRC finds rot, but whoever can write to a remote tier could forge one.
         if !self.is_from_remote() && self.checksums.knows(self.hash, groups.start) {
-            let bytes = self.load(&groups).map_err(|error| self.judge(error))?;
+            let bytes = self.load(&groups)?;
             if self.checksums.confirm(self.hash, groups.start, &bytes) {
                 return Ok(excerpt(&bytes, &groups, &wanted));
             }
@@ -110,18 +160,19 @@ impl FileReader {
     /// The same without blocking. `None` unless the system has all these bytes in memory, and their checksums are known
     /// and match.
     pub fn read_if_cached(&self, offset: u64, length: usize) -> Option<Bytes> {
-        let Medium::File(file) = &self.medium else { return None };
+        let Medium::File(file, _) = &self.files.get()?.medium else { return None };
         let wanted = self.range(offset, length).ok().filter(|_| self.checksums.knows(self.hash, offset))?;
         let groups = tree::groups(&wanted, self.size);
         let mut buffer = Buffer::new(length_of(&groups));
-        let is_right = fill_if_cached(file, groups.start, buffer.room()) && self.checksums.confirm(self.hash, groups.start, buffer.room());
+        let is_right = file.fill_if_cached(groups.start, buffer.room()) && self.checksums.confirm(self.hash, groups.start, buffer.room());
         is_right.then(|| excerpt(&buffer.filled(length_of(&groups)), &groups, &wanted))
     }
 
     /// Compares `length` bytes from `offset` on with the hash, whatever is known of them. So it checks the tree too.
     /// Blocks.
     pub(crate) fn verify(&self, offset: u64, length: usize) -> Result<(), ReadError> {
-        self.load_and_hash(&self.hashed_with(&self.range(offset, length)?)).map(drop)
+        let wanted = self.range(offset, length)?;
+        self.on_disk(move |reader| reader.load_and_hash(&reader.hashed_with(&wanted)).map(drop))
     }
 
     fn range(&self, offset: u64, length: usize) -> io::Result<Range<u64>> {
@@ -135,19 +186,19 @@ impl FileReader {
 
     /// The groups that must be hashed in order to verify a range.
     fn hashed_with(&self, wanted: &Range<u64>) -> Range<u64> {
-        if self.tree.is_some() { tree::groups(wanted, self.size) } else { 0..self.size }
+        if self.files.get().is_some_and(|files| files.tree.is_some()) { tree::groups(wanted, self.size) } else { 0..self.size }
     }
 
     /// Reads groups without verifying them.
-    fn load(&self, groups: &Range<u64>) -> io::Result<Bytes> {
+    fn load(&self, groups: &Range<u64>) -> Result<Bytes, ReadError> {
         let mut buffer = Buffer::new(length_of(groups));
-        self.medium.read_exact_at(groups.start, buffer.room())?;
+        self.files()?.medium.read_exact_at(groups.start, buffer.room()).map_err(|error| self.judge(error))?;
         Ok(buffer.filled(length_of(groups)))
     }
 
     fn load_and_hash(&self, groups: &Range<u64>) -> Result<Bytes, ReadError> {
-        let bytes = self.load(groups).map_err(|error| self.judge(error))?;
-        let verdict = match &self.tree {
+        let bytes = self.load(groups)?;
+        let verdict = match &self.files()?.tree {
             Some(tree) => Tree { hash: self.hash, size: self.size, outboard: tree }.check(groups.start, &bytes).map_err(io::Error::from),
             None if ContentHash::of(&bytes) == self.hash => Ok(()),
             None => Err(io::ErrorKind::InvalidData.into()),
@@ -157,21 +208,12 @@ impl FileReader {
 
     /// Notes the damage, if that is what an error means.
     fn judge(&self, error: io::Error) -> ReadError {
-        if !is_damage(&error) {
-            return error.into();
-        }
+        let Some(evidence) = self.files.get().and_then(|files| files.medium.evidence_in(&error)) else { return error.into() };
         if let Some(shared) = self.shared.upgrade() {
-            shared.note_damage(self.hash, self.medium.evidence());
+            shared.note_damage(self.hash, evidence);
         }
         ReadError::Damaged
     }
-}
-
-/// Whether an error means that a file does not hold what was written: it is shorter, its bytes are wrong, or the disk
-/// cannot read them.
-pub(super) fn is_damage(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData)
-        || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }
 
 fn length_of(range: &Range<u64>) -> usize {

@@ -1,69 +1,76 @@
 //! Notices payload files that are gone, and files that have come back, without waiting for a reader or a scrub.
 //!
-//! A check compares the names in the folder of payloads with the database, one subfolder (*shelf*) at a time.
+//! A check compares the names in a folder of payloads with the database, one subfolder (*shelf*) at a time.
 //!
 //! 1. A payload whose file is gone counts as damaged ([`super::damage`]). At a start this is stored before the node
 //!    serves anything.
-//! 2. A running node checks again when the folder has changed, or when a reader has missed a file. It also looks for
-//!    one file each second, so it notices if most files are gone.
+//! 2. A running node checks again whenever [`crate::disks::upkeep`] sees a reason. It also looks for one file in the
+//!    data folder each second, so it notices if most files are gone.
 //! 3. The file of a missing payload is never swept. If its bytes match its name, it counts as the node's copy again. So
 //!    nothing is lost if the folder was only moved away for a while.
 //! 4. A tree that is gone is computed again from its file.
+//! 5. A further disk has too many files to read them all when it returns. There a file of the right length counts again
+//!    at once, and is verified when it is read, like any other.
 
-use std::fs::File;
-use std::io::{self, BufWriter, Read as _, Write as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
-use std::time::Duration;
 
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 
-use super::damage::Evidence;
+use super::damage::{Evidence, Noted};
 use super::pins::Pin;
-use super::tree::{TREELESS_MAX, TreeHasher};
+use super::tree::{TREELESS_MAX, TreeFile};
+use crate::disks::disk::Disk;
+use crate::disks::{DiskId, Location, upkeep};
 use crate::view::View;
 use crate::writer::queue::{PayloadRow, Request};
-use crate::{INLINE_MAX, Shared, Store, reading, tables};
+use crate::{INLINE_MAX, Shared, reading, tables};
 
-/// How often a running node looks whether the folder has changed.
-const LOOK: Duration = Duration::from_secs(1);
-/// The pause after a check that failed.
-const AGAIN: Duration = Duration::from_secs(30);
 /// Most rows that are read to find a payload that has a file.
 const SAMPLED: usize = 64;
 /// Most payloads that one commit gives up.
 pub(crate) const AT_ONCE: usize = 1024;
 
+/// A value that changes when a folder of payloads is replaced or loses a shelf.
+pub(crate) type Fingerprint = [i128; 4];
+
 /// How a shelf differs from the database.
 #[derive(Default)]
 pub(crate) struct Differences {
     /// Payloads that should have a file, and have none.
-    pub(crate) gone: Vec<ContentHash>,
+    pub(crate) gone: Vec<(ContentHash, Evidence)>,
     /// Files of missing payloads, and files without their tree.
     incomplete: Vec<ContentHash>,
+    /// Files and trees that the database does not list on this disk.
+    strays: Vec<ContentHash>,
 }
 
 /// Compares the shelf of the hashes that begin with `byte`.
-pub(crate) fn compare(shared: &Shared, byte: u8) -> Result<Differences, Error> {
-    let (view, shelf) = (shared.view()?, shared.folder.shelf(byte)?);
+pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Differences, Error> {
+    let (view, mut shelf) = (shared.view()?, disk.shelf(byte)?);
+    let has_other_disks = disk.is_further() || !shared.usage.lock().disks.is_empty();
     let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
     let mut found = Differences::default();
     for row in view.range(tables::PAYLOADS, &first..=&last)? {
         let (hash, size) = row.map(|(hash, size)| (ContentHash(*hash.value()), size.value()))?;
-        if size <= INLINE_MAX as u64 {
+        if size <= INLINE_MAX as u64 || has_other_disks && view.location(hash)?.disk != disk.id {
             continue;
         }
-        if shelf.files.contains(&hash) {
-            found.incomplete.extend((size > TREELESS_MAX as u64 && !shelf.trees.contains(&hash)).then_some(hash));
-        } else if is_local(&view, hash)? {
-            found.gone.push(hash);
+        let has_tree = shelf.trees.remove(&hash);
+        if shelf.files.remove(&hash) {
+            found.incomplete.extend((size > TREELESS_MAX as u64 && !has_tree).then_some(hash));
+        } else if let Some(location) = Some(view.location(hash)?).filter(|location| location.disk == disk.id)
+            && is_local(&view, hash)?
+        {
+            found.gone.push((hash, Evidence::NoFile(location)));
         }
     }
-    for hash in shelf.files {
-        found.incomplete.extend(view.has(tables::MISSING, &hash.0)?.then_some(hash));
+    for &hash in shelf.files.union(&shelf.trees) {
+        let is_wanted = shelf.files.contains(&hash) && view.has(tables::MISSING, &hash.0)?;
+        if is_wanted { found.incomplete.push(hash) } else { found.strays.push(hash) }
     }
     Ok(found)
 }
@@ -73,96 +80,97 @@ fn is_local(view: &View, hash: ContentHash) -> Result<bool, Error> {
     Ok(!view.has(tables::OFFLOADED, &hash.0)? || view.has(tables::SPARE, &hash.0)?)
 }
 
-/// Whether the file of one of the first payloads from that shelf on is gone.
-fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
+/// Whether the file of one of the first payloads from that shelf on is gone from the data folder.
+pub(crate) fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
     let (view, first) = (shared.view()?, tables::join::<32>(&[byte], &[0; 31]));
     for row in view.range(tables::PAYLOADS, &first..)?.chain(view.range(tables::PAYLOADS, ..&first)?).take(SAMPLED) {
-        let (hash, size) = row.map(|(hash, size)| (ContentHash(*hash.value()), size.value()))?;
-        if size > INLINE_MAX as u64 && is_local(&view, hash)? {
-            return Ok(!shared.folder.payload(hash).try_exists()?);
+        let hash = ContentHash(*row?.0.value());
+        if view.file(hash)?.is_some_and(|(_, location)| location.disk == DiskId::FOLDER) && is_local(&view, hash)? {
+            return Ok(!shared.folder.disk.payload(hash).try_exists()?);
         }
     }
     Ok(false)
 }
 
-/// Reads a file. If its bytes match its name, writes its tree and stores its row. Blocks.
-pub(crate) fn restore(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
+/// Makes a file that the disk has the node's copy of its payload, if it is that payload. Writes its tree if necessary.
+/// Returns `None` if there is no such file. The caller queues the row. Blocks.
+pub(crate) fn recognise(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<Option<PayloadRow>> {
     let _pin = Pin::new(shared, hash);
     shared.pins.wait_until_spared(hash);
-    let (file, outboard) = (File::open(shared.folder.payload(hash))?, shared.folder.temporary()?);
-    let (mut tree, mut block, mut size) = (TreeHasher::new(BufWriter::new(&*outboard.file)), Vec::new(), 0);
-    while (&file).take(TREELESS_MAX as u64).read_to_end(&mut block)? > 0 {
-        if shared.queue.is_closed() {
-            return Ok(());
+    disk.await_deletions()?;
+    let Some(file) = disk.open(disk.payload(hash))? else { return Ok(None) };
+    let size = file.length()?;
+    let (needs_tree, wrong) = (size > TREELESS_MAX as u64, || io::Error::other("its bytes do not match its name"));
+    if size <= INLINE_MAX as u64 {
+        return Err(wrong());
+    }
+    let stated = reading(|| Ok(shared.view()?.get(tables::MISSING, &hash.0)?.map(|row| row.value().0))).map_err(io::Error::other)?;
+    if !(disk.is_further() && stated == Some(size) && (!needs_tree || disk.open(disk.outboard(hash))?.is_some())) {
+        let unless_stopping = |_, _: &[u8]| if shared.queue.is_closed() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) };
+        let (found, outboard) = TreeFile::of(&file, size, disk.temporary()?, unless_stopping)?;
+        if found != hash {
+            return Err(wrong());
         }
-        tree.update(&block)?;
-        size += block.len() as u64;
-        block.clear();
+        disk.adopt(hash, &file, Some(&outboard).filter(|_| needs_tree))?;
     }
-    let (found, mut writer) = tree.finish()?;
-    writer.flush()?;
-    if found != hash || size <= INLINE_MAX as u64 {
-        return Err(io::Error::other("its bytes do not match its name"));
-    }
-    shared.folder.adopt(hash, &file, Some(&outboard).filter(|_| size > TREELESS_MAX as u64))?;
-    let row = PayloadRow { hash, size, inline: None, is_cache: false, _pin: Pin::new(shared, hash) };
+    Ok(Some(PayloadRow::of_file(shared, hash, size, shared.disks.locate(disk))))
+}
+
+/// Makes a file the node's copy as in [`recognise`], and waits for the commit.
+pub(crate) fn restore(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<()> {
+    let Some(row) = recognise(shared, disk, hash)? else { return Ok(()) };
     Handle::current().block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply)))).map_err(io::Error::other)
 }
 
-/// Checks all shelves of a running store. Blocks.
-fn check(shared: &Arc<Shared>) -> Result<(), StoreError> {
+/// Checks all shelves of a disk of a running store. Blocks.
+pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut incomplete = Vec::new();
     for byte in 0..=u8::MAX {
-        let differences = reading(|| compare(shared, byte))?;
-        for hashes in differences.gone.chunks(AT_ONCE) {
-            hashes.iter().for_each(|hash| shared.note_damage(*hash, Evidence::NoFile));
-            Handle::current().block_on(shared.queue.ask(Request::Evict))?;
-        }
+        let differences = reading(|| compare(shared, disk, byte))?;
+        differences.gone.chunks(AT_ONCE).try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
         incomplete.extend(differences.incomplete);
-    }
-    for hash in incomplete.into_iter().take_while(|_| !shared.queue.is_closed()) {
-        if let Err(error) = restore(shared, hash) {
-            tracing::warn!(%hash, %error, "cannot use a file in the folder of payloads");
+        // Otherwise the start has removed them, and a file that an operator copies here may wait for its record.
+        if shared.disks.has_further() && !disk.is_inherited() {
+            disk.chores.lock().strays.extend(differences.strays);
+            upkeep::delete_strays(shared, disk)?;
         }
+    }
+    for hash in incomplete.into_iter().take_while(|_| !shared.queue.is_closed() && disk.is_online()) {
+        match recognise(shared, disk, hash) {
+            Ok(None) => {}
+            Ok(Some(row)) => Handle::current().block_on(shared.queue.send(Request::Payload(row, None)))?,
+            Err(error) => tracing::warn!(%hash, %error, "cannot use a file in the folder of payloads"),
+        }
+    }
+    Handle::current().block_on(shared.queue.ask(Request::Evict))
+}
+
+/// Makes all payloads on a disk missing, unless it returns meanwhile. Blocks.
+pub(crate) fn give_up_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreError> {
+    for byte in (0..=u8::MAX).take_while(|_| shared.online_disk(disk).is_none()) {
+        let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
+        let mut gone = Vec::new();
+        reading(|| {
+            for row in shared.view()?.range(tables::LOCATIONS, &first..=&last)? {
+                let (hash, (id, serial)) = row.map(|(hash, location)| (ContentHash(*hash.value()), location.value()))?;
+                gone.extend((id == disk.0).then_some((hash, Evidence::NoFile(Location { disk, serial }))));
+            }
+            Ok(())
+        })?;
+        gone.chunks(AT_ONCE).try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
     }
     Ok(())
 }
 
-/// A value that changes when the folder is replaced or loses a shelf.
-fn fingerprint(shared: &Shared) -> io::Result<[i128; 4]> {
-    let folder = shared.folder.payloads().metadata()?;
-    Ok([folder.ino().into(), folder.nlink().into(), folder.ctime().into(), folder.ctime_nsec().into()])
+fn give_up(shared: &Shared, gone: Noted) -> Result<(), StoreError> {
+    gone.into_iter().for_each(|(hash, evidence)| shared.note_damage(hash, evidence));
+    Handle::current().block_on(shared.queue.ask(Request::Evict))
 }
 
-impl Store {
-    /// Checks the payload files now, and again whenever there is a reason to. Runs until its runtime ends.
-    pub async fn watch_payload_files(self) {
-        let mut checked = None;
-        for byte in (0..=u8::MAX).cycle() {
-            let shared = Arc::clone(&self.shared);
-            let look = move || {
-                let was_missed = shared.damages.take_missed_file() || reading(|| misses_sample(&shared, byte))?;
-                if !was_missed && checked.is_some() && fingerprint(&shared).ok() == checked {
-                    return Ok(checked);
-                }
-                // The files are gone even if the folder cannot be created again.
-                let made = shared.folder.make_payload_dirs().and_then(|()| fingerprint(&shared));
-                check(&shared)?;
-                made.map(Some).map_err(|error| StoreError(error.to_string()))
-            };
-            if self.degraded().is_none() {
-                checked = match spawn_blocking(look).await.unwrap_or_else(|error| Err(StoreError(error.to_string()))) {
-                    Ok(checked) => checked,
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot check the folder of payloads; trying again later");
-                        tokio::time::sleep(AGAIN).await;
-                        None
-                    }
-                };
-            }
-            tokio::time::sleep(LOOK).await;
-        }
-    }
+pub(crate) fn fingerprint(disk: &Arc<Disk>) -> io::Result<Fingerprint> {
+    let path = disk.payloads();
+    let folder = disk.run(move || path.metadata())?;
+    Ok([folder.ino().into(), folder.nlink().into(), folder.ctime().into(), folder.ctime_nsec().into()])
 }
 
 #[cfg(test)]
@@ -184,7 +192,7 @@ mod tests {
 
     async fn run_check(fixture: &Fixture) {
         let shared = Arc::clone(&fixture.store.shared);
-        spawn_blocking(move || check(&shared)).await.unwrap().unwrap();
+        tokio::task::spawn_blocking(move || check(&shared, &shared.folder.disk)).await.unwrap().unwrap();
     }
 
     fn held(fixture: &Fixture, all: &[Vec<u8>; 3]) -> [bool; 3] {
@@ -203,7 +211,7 @@ mod tests {
 
         std::fs::remove_dir_all(&folder).unwrap();
         std::fs::rename(away.path(), &folder).unwrap();
-        std::fs::write(fixture.store.shared.folder.payload(ContentHash::of(&all[1])), noise(100_000, 2)).unwrap();
+        std::fs::write(fixture.store.shared.folder.disk.payload(ContentHash::of(&all[1])), noise(100_000, 2)).unwrap();
         let fixture = fixture.reopened();
         run_check(&fixture).await;
         assert_eq!((held(&fixture, &all), fixture.store.usage().damaged), ([true, false, true], 1), "one came back with other bytes");
@@ -215,7 +223,7 @@ mod tests {
         let (fixture, all) = filled().await;
         let misses = || Vec::from_iter((0..=u8::MAX).map(|byte| misses_sample(&fixture.store.shared, byte).unwrap()));
         assert_eq!(misses(), [false; 256]);
-        all[1..].iter().for_each(|bytes| std::fs::remove_file(fixture.store.shared.folder.payload(ContentHash::of(bytes))).unwrap());
+        all[1..].iter().for_each(|bytes| std::fs::remove_file(fixture.store.shared.folder.disk.payload(ContentHash::of(bytes))).unwrap());
         assert_eq!(misses(), [true; 256]);
     }
 
@@ -223,8 +231,8 @@ mod tests {
     async fn a_running_store_gives_up_a_file_that_is_gone_and_computes_a_tree_again() {
         let (fixture, all) = filled().await;
         let (folder, hashes) = (&fixture.store.shared.folder, all.each_ref().map(|bytes| ContentHash::of(bytes)));
-        std::fs::remove_file(folder.payload(hashes[1])).unwrap();
-        std::fs::remove_file(folder.outboard(hashes[2])).unwrap();
+        std::fs::remove_file(folder.disk.payload(hashes[1])).unwrap();
+        std::fs::remove_file(folder.disk.outboard(hashes[2])).unwrap();
         run_check(&fixture).await;
         assert_eq!((held(&fixture, &all), fixture.store.usage().damaged), ([true, false, true], 1));
         assert!(fixture.reopened().bytes(hashes[2]).as_ref() == Some(&all[2]));

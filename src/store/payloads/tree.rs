@@ -11,7 +11,6 @@
 //! [`Tree::verified`] finds the valid groups of a partly transferred payload by checking them against the tree. So
 //! there is no separate list of received ranges that a crash could leave out of date.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 
@@ -21,6 +20,8 @@ use bao_tree::io::{BaoContentItem, EncodeError};
 use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges};
 use blake3::hazmat::{ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
 use gossip_cdn_protocol::ContentHash;
+
+use crate::disks::file::TempFile;
 
 /// Size of a group, which is verified as a whole: 2^4 chunks of 1 KiB.
 pub(crate) const BLOCK: BlockSize = BlockSize::from_chunk_log(4);
@@ -104,6 +105,56 @@ impl<W: Write> TreeHasher<W> {
     }
 }
 
+/// A [`TreeHasher`] that writes its outboard to a temporary file.
+pub(crate) struct TreeFile {
+    hasher: TreeHasher<Vec<u8>>,
+    outboard: TempFile,
+    length: u64,
+}
+
+impl TreeFile {
+    /// How many bytes of the outboard are collected before they are written.
+    const BUFFER: usize = 64 << 10;
+
+    pub(crate) fn new(outboard: TempFile) -> Self {
+        Self { hasher: TreeHasher::new(Vec::new()), outboard, length: 0 }
+    }
+
+    /// Takes the next bytes.
+    pub(crate) fn update(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.hasher.update(bytes)?;
+        if self.hasher.outboard.len() >= Self::BUFFER {
+            let nodes = std::mem::take(&mut self.hasher.outboard);
+            self.outboard.file.write(self.length, &nodes)?;
+            self.length += nodes.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Returns the hash of a payload of several groups, and its finished outboard.
+    pub(crate) fn finish(self) -> io::Result<(ContentHash, TempFile)> {
+        let (hash, nodes) = self.hasher.finish()?;
+        self.outboard.file.write(self.length, &nodes).map(|()| (hash, self.outboard))
+    }
+
+    /// Hashes a payload of `size` bytes and several groups. `on_block` gets each block with its offset.
+    pub(crate) fn of(
+        data: &dyn ReadAt,
+        size: u64,
+        outboard: TempFile,
+        on_block: impl Fn(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<(ContentHash, TempFile)> {
+        let (mut tree, mut block) = (Self::new(outboard), vec![0; TREELESS_MAX]);
+        for offset in (0..size).step_by(TREELESS_MAX) {
+            block.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
+            data.read_exact_at(offset, &mut block)?;
+            on_block(offset, &block)?;
+            tree.update(&block)?;
+        }
+        tree.finish()
+    }
+}
+
 /// The chunks that a range of bytes touches.
 pub(crate) fn chunks(range: &Range<u64>) -> ChunkRanges {
     ChunkRanges::from(ChunkNum(range.start >> 10)..ChunkNum(range.end.div_ceil(1 << 10)))
@@ -114,7 +165,7 @@ pub(crate) fn chunks(range: &Range<u64>) -> ChunkRanges {
 pub(crate) struct Tree<'a> {
     pub(crate) hash: ContentHash,
     pub(crate) size: u64,
-    pub(crate) outboard: &'a File,
+    pub(crate) outboard: &'a dyn ReadAt,
 }
 
 impl Tree<'_> {
@@ -130,11 +181,11 @@ impl Tree<'_> {
         self.encode(Excerpt { start, bytes: groups }, &(start..start + groups.len() as u64), io::sink())
     }
 
-    /// Finds the parts of a file that match the payload, in order. Any part of file and outboard may be missing.
+    /// Finds the parts of a file of `length` bytes that match the payload, in order. Any part of file and outboard may
+    /// be missing.
     ///
     /// It reads little else: it skips a subtree whose pair is wrong.
-    pub(crate) fn verified(self, data: &File) -> io::Result<Vec<Range<u64>>> {
-        let length = data.metadata()?.len();
+    pub(crate) fn verified(self, data: &dyn ReadAt, length: u64) -> io::Result<Vec<Range<u64>>> {
         let end = if length < self.size { length / GROUP as u64 * GROUP as u64 } else { self.size };
         let (mut found, mut start) = (Vec::new(), 0);
         while start < end {
@@ -192,6 +243,8 @@ pub fn decode(hash: ContentHash, size: u64, groups: &Range<u64>, encoded: &[u8])
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::*;
 
     #[test]
@@ -242,7 +295,9 @@ mod tests {
             let bytes = &bytes[..usize::try_from(size).unwrap()];
             let tree = PostOrderMemOutboard::create(bytes, BLOCK);
             let hash = ContentHash(*tree.root.as_bytes());
-            let check = |data: &[u8], outboard: &[u8]| Tree { hash, size, outboard: &file(outboard) }.verified(&file(data)).unwrap();
+            let check = |data: &[u8], outboard: &[u8]| {
+                Tree { hash, size, outboard: &file(outboard) }.verified(&file(data), data.len() as u64).unwrap()
+            };
             assert_eq!(check(bytes, &tree.data), std::iter::once(0..size).collect::<Vec<_>>(), "{groups}");
             let spoilt = (groups / 2) * GROUP as u64;
             let mut data = bytes.to_vec();
@@ -266,7 +321,7 @@ mod tests {
             if groups > 1 {
                 assert_eq!(check(bytes, &tree.data[..tree.data.len() - 64]), [], "without the root nothing is known");
                 assert_eq!(check(bytes, &[]), []);
-                assert_eq!(Tree { hash: ContentHash([1; 32]), size, outboard: &tree_file }.verified(&file(bytes)).unwrap(), []);
+                assert_eq!(Tree { hash: ContentHash([1; 32]), size, outboard: &tree_file }.verified(&file(bytes), size).unwrap(), []);
             }
         }
     }

@@ -144,15 +144,15 @@ impl Offloader {
         booking.extend(size).await?;
         let placed = self.blocking(move |offloader| {
             let shared = &offloader.store.shared;
-            let file = shared.folder.temporary()?;
+            let file = shared.folder.disk.temporary()?;
             for offset in (0..size).step_by(STEP) {
                 // Without --space, cache makes way only as the disk fills.
                 tokio::runtime::Handle::current().block_on(booking.extend(0))?;
                 let _room = shared.claim_room(STEP as u64)?;
-                shared.folder.write(&file, offset, &checked(&object, offset..size.min(offset + STEP as u64))?)?;
+                file.file.write_around_cache(offset, &checked(&object, offset..size.min(offset + STEP as u64))?)?;
             }
             shared.pins.wait_until_spared(name.hash);
-            shared.folder.place(name.hash, &file, None).map(|()| booking)
+            shared.folder.disk.place(name.hash, &file, None).map(|()| booking)
         });
         let _booking = placed.await?;
         self.store.change_remote(RemoteChange::Recalled(name)).await

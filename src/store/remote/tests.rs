@@ -88,7 +88,7 @@ impl Scene {
     async fn squeeze(&self) -> bool {
         drop(self.fixture.store.book(ContentHash([0; 32]), SPACE, false).await);
         self.fixture.drain().await;
-        !self.fixture.store.shared.folder.payload(self.hash).exists()
+        !self.fixture.store.shared.folder.disk.payload(self.hash).exists()
     }
 
     async fn delete(&self) {
@@ -130,7 +130,7 @@ async fn a_restored_store_keeps_an_offloaded_payload_on_its_own_disk() {
     let [piece, data] = ["piece", "data"].map(|name| dir.path().join(name));
     std::fs::write(&piece, &scene.bytes).unwrap();
     let source = |_| std::fs::File::open(&piece).map(Some);
-    let store = Restoration::of_dump(&data, CLUSTER, [9; 32], &dump[..], &source, false).unwrap().0.finish(true).unwrap();
+    let store = Restoration::of_dump((&data, &[]), CLUSTER, [9; 32], &dump[..], &source, false).unwrap().0.finish(true).unwrap();
     assert!(store.usage().remote.is_none() && bytes(&store, scene.hash) == Some(scene.bytes.clone()));
 }
 
@@ -166,7 +166,7 @@ async fn file_and_object_stand_in_for_each_other() {
     scene.remote.delete(&scene.name().to_string()).unwrap();
     assert!(!scene.fixture.store.is_whole(scene.hash));
     scene.carry().await;
-    std::fs::write(scene.fixture.store.shared.folder.payload(scene.hash), vec![0; SIZE]).unwrap();
+    std::fs::write(scene.fixture.store.shared.folder.disk.payload(scene.hash), vec![0; SIZE]).unwrap();
     assert!(!scene.fixture.store.is_whole(scene.hash));
     scene.fixture.drain().await;
     assert!(scene.reads());

@@ -92,7 +92,7 @@ impl Store {
     /// Begins to check a payload. Blocks.
     pub fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreError> {
         let shared = &self.shared;
-        let file = match payloads::open(shared, None, hash)? {
+        let file = match payloads::open_now(shared, hash)? {
             None if shared.damages.is_noted(hash) => return Ok(Inspection::Damaged),
             None => return Ok(Inspection::Gone),
             Some(PayloadReader::Inline(bytes)) => return Ok(Inspection::Right(bytes.len() as u64)),

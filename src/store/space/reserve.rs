@@ -8,12 +8,15 @@
 //!    for deletes and for the node's own bookkeeping.
 //! 4. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space is available again.
 //!
-//! Bytes that are on their way to the disk count as written.
+//! Bytes that are on their way to the disk count as written. All this is about the data folder; a further disk only
+//! leaves its reserve free.
 
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{Disk, Reserve, Shared};
+use crate::disks::file::TempFile;
+use crate::{FileSystem, Reserve, Shared};
 
 /// With fewer bytes than this free beyond the reserve, the node takes nothing more that other nodes send. About what
 /// one message brings.
@@ -41,20 +44,33 @@ fn headroom(size: u64) -> u64 {
 }
 
 /// Most bytes that the tables take for `bytes` of the journal, of which `payloads` are the content of small payloads.
-pub(super) fn growth(bytes: u64, payloads: u64) -> u64 {
+pub(crate) fn growth(bytes: u64, payloads: u64) -> u64 {
     bytes.saturating_sub(payloads) * GROWTH + payloads * PAYLOAD_GROWTH
 }
 
-impl Disk {
+impl FileSystem {
+    pub(crate) fn of(path: &Path, reserve: Reserve) -> io::Result<Self> {
+        let disk = rustix::fs::statvfs(path)?;
+        let size = disk.f_blocks.saturating_mul(disk.f_frsize);
+        let reserve = match reserve {
+            Reserve::Usual => (size / 20).min(1 << 30),
+            Reserve::Bytes(bytes) => bytes,
+        };
+        // If no file can be created, no byte counts as free. Some file systems do not count files.
+        let is_out_of_files = disk.f_files > 0 && disk.f_favail == 0;
+        let free = if is_out_of_files { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) };
+        Ok(Self { size, free, reserve, headroom: if reserve > 0 { headroom(size) } else { 0 } })
+    }
+
     /// The bytes that payloads leave free.
-    pub(super) fn closed_to_payloads(self) -> u64 {
+    pub(crate) fn closed_to_payloads(self) -> u64 {
         self.reserve.saturating_add(self.headroom)
     }
 }
 
 /// Room on the disk for bytes of a payload file. Drop it when they are written.
 #[must_use]
-pub(super) struct Claim<'shared> {
+pub(crate) struct Claim<'shared> {
     claimed: &'shared AtomicU64,
     bytes: u64,
 }
@@ -66,43 +82,43 @@ impl Drop for Claim<'_> {
 }
 
 impl Shared {
-    pub(super) fn disk(&self) -> io::Result<Disk> {
-        let disk = rustix::fs::statvfs(&self.folder.dir)?;
-        let size = disk.f_blocks.saturating_mul(disk.f_frsize);
-        let reserve = match self.options.reserve {
-            Reserve::Usual => (size / 20).min(1 << 30),
-            Reserve::Bytes(bytes) => bytes,
-        };
-        // If no file can be created, no byte counts as free. Some file systems do not count files.
-        let is_out_of_files = disk.f_files > 0 && disk.f_favail == 0;
-        let free = if is_out_of_files { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) };
-        Ok(Disk { size, free, reserve, headroom: if reserve > 0 { headroom(size) } else { 0 } })
+    /// The file system of the data folder.
+    pub(crate) fn file_system(&self) -> io::Result<FileSystem> {
+        FileSystem::of(&self.folder.dir, self.options.reserve)
     }
 
     /// Whether that many bytes of payloads would leave the reserve and the headroom free.
-    pub(super) fn room_for(&self, bytes: u64) -> io::Result<bool> {
+    pub(crate) fn room_for(&self, bytes: u64) -> io::Result<bool> {
         // Read these first: a byte that reaches the disk meanwhile then counts twice, instead of not at all.
         let queued = self.queue.weight() as u64 * PAYLOAD_GROWTH;
         let coming = self.claimed.load(Ordering::SeqCst) + queued + self.owed.load(Ordering::Relaxed);
-        let disk = self.disk()?;
+        let disk = self.file_system()?;
         let kept_free = if disk.reserve > 0 { disk.closed_to_payloads().saturating_add(coming) } else { 0 };
         Ok(disk.free >= bytes.saturating_add(kept_free))
     }
 
     /// Fails with [`io::ErrorKind::StorageFull`] if there is no room for that many bytes of payloads.
-    pub(super) fn require_room(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) fn require_room(&self, bytes: u64) -> io::Result<()> {
         if self.room_for(bytes)? { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 
     /// The same for a block that is about to be written to a file. No other writer counts on the same room.
-    pub(super) fn claim_room(&self, bytes: u64) -> io::Result<Claim<'_>> {
+    pub(crate) fn claim_room(&self, bytes: u64) -> io::Result<Claim<'_>> {
         self.claimed.fetch_add(bytes, Ordering::SeqCst);
         let claim = Claim { claimed: &self.claimed, bytes };
         self.require_room(0).map(|()| claim)
     }
 
+    /// The same for a file on any disk, which is to have `length` bytes, and gets `written` of them now.
+    pub(crate) fn claim_room_in(&self, file: &TempFile, length: u64, written: u64) -> io::Result<Claim<'_>> {
+        if !file.disk().is_further() {
+            return self.claim_room(written);
+        }
+        file.grow(self.usage_of(file.disk()), length, written).map(|()| Claim { claimed: &self.claimed, bytes: 0 })
+    }
+
     /// Whether a message and that many records would leave the reserve free.
-    pub(super) fn has_room(&self, records: usize) -> bool {
+    pub(crate) fn has_room(&self, records: usize) -> bool {
         let has_room = self.spare_beyond(|disk| disk.reserve) >= LEAST.saturating_add((records as u64).saturating_mul(RECORD));
         // Other programs may have filled the disk. The next commit removes cache.
         if !has_room && self.excess() > 0 {
@@ -112,32 +128,32 @@ impl Shared {
     }
 
     /// Whether half of the reserve is still free.
-    pub(super) fn has_room_for_log(&self) -> bool {
+    pub(crate) fn has_room_for_log(&self) -> bool {
         self.spare_beyond(|disk| disk.reserve / 2) > 0
     }
 
     /// Whether the disk has little or no room for payloads.
-    pub(super) fn is_nearly_full(&self) -> bool {
-        self.spare_beyond(Disk::closed_to_payloads) < NEAR
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.spare_beyond(FileSystem::closed_to_payloads) < NEAR
     }
 
     /// Bytes free beyond a part of the disk, without those that the tables are about to take. Unlimited if there is
     /// no reserve or the disk cannot be asked: then a write fails when the disk is full.
-    fn spare_beyond(&self, part: fn(Disk) -> u64) -> u64 {
-        let Some(disk) = self.disk().ok().filter(|disk| disk.reserve > 0) else { return u64::MAX };
+    fn spare_beyond(&self, part: fn(FileSystem) -> u64) -> u64 {
+        let Some(disk) = self.file_system().ok().filter(|disk| disk.reserve > 0) else { return u64::MAX };
         disk.free.saturating_sub(part(disk)).saturating_sub(self.owed.load(Ordering::Relaxed))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Options, Reserve, Store};
     use crate::fixture::options;
+    use crate::{Options, Reserve, Store};
 
     #[test]
     fn the_log_may_use_half_of_the_reserve() {
         let dir = tempfile::tempdir().unwrap();
-        let free = Store::open(dir.path(), options()).unwrap().0.disk().unwrap().free;
+        let free = Store::open(dir.path(), options()).unwrap().0.file_system().unwrap().free;
         for (reserve, has_room) in [(free / 2, [true, true]), (free / 2 * 3, [false, true]), (free * 3, [false, false])] {
             let (store, _writer) = Store::open(dir.path(), Options { reserve: Reserve::Bytes(reserve), ..options() }).unwrap();
             assert_eq!([store.shared.has_room(0), store.shared.has_room_for_log()], has_room, "{reserve} of {free}");

@@ -173,6 +173,7 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
         cached: known.cached,
         cached_bytes: known.cached_bytes,
         remote: known.remote,
+        disks: known.disks,
         ..Usage::default()
     };
     let (pins, mut from) = (Pins::default(), Some([0; 24]));

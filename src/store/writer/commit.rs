@@ -23,6 +23,7 @@
 
 mod eviction;
 mod keeping;
+mod locations;
 mod offloading;
 mod pinning;
 
@@ -36,8 +37,9 @@ use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId};
 use gossip_cdn_protocol::{BlobId, ContentHash, Persist, Record, Version};
 use redb::Error;
 
+use self::locations::Deletion;
 use crate::bucket_usage::UsageChanges;
-use crate::folder::Folder;
+use crate::disks::{DiskId, Location};
 use crate::log::Changing;
 use crate::objects::schedule;
 use crate::payloads::damage::Evidence;
@@ -70,6 +72,7 @@ pub(crate) struct Damaged {
     pub(crate) hash: ContentHash,
     /// The length that a record states, if the payload is missing now.
     pub(crate) missed: Option<u64>,
+    pub(crate) disk: DiskId,
     /// Whether its files may be touched. If not, a good copy may be taking their names.
     pub(crate) free: bool,
     /// Whether its file is gone.
@@ -87,7 +90,11 @@ pub(crate) struct Outcome {
     /// Payloads that were collected.
     pub(crate) collected: Vec<ContentHash>,
     /// Collected payloads that have files.
-    pub(crate) files: Vec<ContentHash>,
+    pub(crate) files: Vec<Deletion>,
+    /// The disks that have got files.
+    pub(crate) filled: BTreeSet<DiskId>,
+    /// Files that are no longer needed, but cannot be deleted yet.
+    pub(crate) strays: Vec<(DiskId, ContentHash)>,
     /// Offloaded payloads that lose only their file. They are among the collected ones.
     pub(crate) shed: Vec<ContentHash>,
     /// Copies that turned out to be damaged.
@@ -384,12 +391,15 @@ impl<'pins> Batch<'pins> {
         Ok(record.and_then(|record| named(&record).get(&hash).copied()).unwrap_or_default())
     }
 
-    /// Adds a payload whose bytes are here.
-    pub(crate) fn payload(&mut self, hash: ContentHash, size: u64, small: Option<&Bytes>) -> Result<(), Error> {
+    /// Adds a payload whose bytes are here: in `inline`, or else in a file at that location.
+    pub(crate) fn payload(&mut self, hash: ContentHash, size: u64, inline: Option<&Bytes>, location: Location) -> Result<(), Error> {
         self.candidates.insert(hash);
         self.outcome.resolved.push(hash);
         let is_here = self.is_here(hash)?;
-        if let Some(bytes) = small {
+        if is_here {
+            self.unmark_cache(hash)?;
+        }
+        if let Some(bytes) = inline {
             if !is_here || inline::get(&self.rows, hash)?.as_ref() != Some(bytes) {
                 if is_here {
                     inline::remove(&mut self.rows, hash)?;
@@ -400,10 +410,11 @@ impl<'pins> Batch<'pins> {
         } else {
             // The new file is known to be whole, and an older object is not.
             self.send_again(hash, size)?;
+            self.locate(hash, size, location)?;
             self.newly_kept.push(hash);
         }
         if is_here {
-            return self.unmark_cache(hash).map(drop);
+            return Ok(());
         }
         self.rows.insert(tables::PAYLOADS, &hash.0, size);
         self.outcome.usage.payloads += 1;
@@ -420,21 +431,22 @@ impl<'pins> Batch<'pins> {
     }
 
     /// Removes a copy that was found damaged, if it still is.
-    pub(crate) fn damaged(&mut self, hash: ContentHash, evidence: &Evidence, folder: &Folder) -> Result<(), Error> {
+    pub(crate) fn damaged(&mut self, hash: ContentHash, evidence: &Evidence) -> Result<(), Error> {
         let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { return Ok(()) };
         let still = match evidence {
             Evidence::Inline => inline::get(&self.rows, hash)?.is_none_or(|bytes| ContentHash::of(&bytes) != hash),
             Evidence::Object(name) => self.size_if_named(tables::OFFLOADED, *name)?.is_some(),
-            Evidence::File(_) | Evidence::NoFile => {
-                !self.rows.has(tables::INLINE, &hash.0)? && evidence.holds(&folder.payload(hash)).map_err(Error::Io)?
+            Evidence::File(location) | Evidence::NoFile(location) => {
+                !self.rows.has(tables::INLINE, &hash.0)? && self.rows.location(hash)? == *location
             }
         };
         if !still || self.survives(hash, size, evidence)? {
             return Ok(());
         }
         let free = matches!(evidence, Evidence::File(_)) && self.pins.condemn_files(hash);
+        let disk = self.disk_of(hash)?;
         let missed = self.lose(hash, size)?;
-        self.outcome.damaged.push(Damaged { hash, missed, free, is_gone: matches!(evidence, Evidence::NoFile) });
+        self.outcome.damaged.push(Damaged { hash, missed, disk, free, is_gone: matches!(evidence, Evidence::NoFile(_)) });
         Ok(())
     }
 
@@ -472,6 +484,9 @@ impl<'pins> Batch<'pins> {
 
     /// Removes the rows of a payload.
     fn remove_payload(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        if size > INLINE_MAX as u64 {
+            self.unlocate(hash, size)?;
+        }
         self.rows.remove(tables::PAYLOADS, &hash.0);
         inline::remove(&mut self.rows, hash)?;
         self.outcome.inline_removed += if size <= INLINE_MAX as u64 { size } else { 0 };
@@ -494,11 +509,9 @@ impl<'pins> Batch<'pins> {
                 continue;
             }
             self.unmark_cache(hash)?;
+            self.delete_file(hash)?;
             self.remove_payload(hash, size)?;
             self.outcome.collected.push(hash);
-            if size > INLINE_MAX as u64 {
-                self.outcome.files.push(hash);
-            }
         }
         self.queue_newly_kept()?;
         if let Some(mut log) = self.log.take() {
@@ -894,7 +907,7 @@ mod tests {
                     for step in commit {
                         match *step {
                             Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
-                            Step::Arrive(bytes) => batch.payload(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes]))).unwrap(),
+                            Step::Arrive(bytes) => batch.payload(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
                             Step::Damage(_) | Step::Commit => (),
                         }
                         heard.note_readable(&here(&batch.rows));

@@ -24,7 +24,8 @@ use super::queue::{Request, answer};
 use crate::database::health::Degraded;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
-use crate::{Identity, Shared, opening, reserve, store_error, unless_damaged};
+use crate::space::reserve;
+use crate::{Identity, Shared, opening, store_error, unless_damaged};
 
 /// Writes the journal, and moves its rows into the tables.
 pub(crate) struct Committer {
@@ -133,6 +134,7 @@ impl Committer {
                     self.shared.identity.lock().clone_from(identity);
                 }
                 outcome.resolved.iter().for_each(|hash| self.shared.arrivals.forget(*hash));
+                self.note_chores(&outcome);
                 self.count_damage(&outcome);
                 self.shared.damages.clear(noted);
                 answer_all(batch, &Ok(()));
@@ -152,13 +154,16 @@ impl Committer {
         let mut changes = self.begin(released)?;
         // Damaged copies go before new ones are added.
         for (hash, evidence) in noted {
-            changes.damaged(*hash, evidence, &self.shared.folder)?;
+            changes.damaged(*hash, evidence)?;
         }
         let mut key = None;
         // Everything becomes durable at once, so payloads can come first. Then no record of this commit lacks them.
         for row in batch.iter().flat_map(Request::payloads) {
-            let add = if row.is_cache { Batch::cached_payload } else { Batch::payload };
-            add(&mut changes, row.hash, row.size, row.inline.as_ref())?;
+            if row.is_cache {
+                changes.cached_payload(row)
+            } else {
+                changes.payload(row.hash, row.size, row.inline.as_ref(), row.location)
+            }?;
         }
         for request in batch {
             match request {
@@ -166,11 +171,12 @@ impl Committer {
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
                 Request::Schedule(rows, _) => changes.reschedule(rows),
+                Request::Strays(disk, hashes, _) => changes.delete_strays(*disk, hashes, &self.shared)?,
                 Request::Meta(name, value, _) => changes.note(name, value),
                 Request::Payload(..) | Request::Reopen(_) | Request::Checkpoint(_) | Request::Evict(_) | Request::Wake => (),
             }
         }
-        changes.evict(self.shared.excess_of_payloads(), &self.shared)?;
+        changes.evict(&self.shared.excess_of_payloads(), &self.shared)?;
         // An incarnation that was raised before belongs to the old key.
         if let Some(secret) = key {
             let node_credentials = self.shared.identity.lock().node_credentials.clone();
@@ -244,6 +250,15 @@ impl Committer {
         Ok(())
     }
 
+    fn note_chores(&self, outcome: &Outcome) {
+        for (disk, hash) in &outcome.strays {
+            self.shared.online_disk(*disk).inspect(|disk| _ = disk.chores.lock().strays.insert(*hash));
+        }
+        for disk in outcome.filled.iter().filter_map(|disk| self.shared.online_disk(*disk)) {
+            disk.chores.lock().has_files = true;
+        }
+    }
+
     fn count_damage(&self, outcome: &Outcome) {
         self.shared.damages.count(|counts| {
             counts.payloads += outcome.damaged.len() as u64;
@@ -254,25 +269,23 @@ impl Committer {
 
 /// Keeps the good parts of damaged payloads that are missing now, for their transfers.
 fn set_aside(shared: &Shared, outcome: &Outcome) {
-    let Shared { folder, arrivals, pins, .. } = shared;
+    let Shared { arrivals, pins, .. } = shared;
     let (gone, corrupt): (Vec<&Damaged>, Vec<_>) = outcome.damaged.iter().partition(|damaged| damaged.is_gone);
     if !gone.is_empty() {
         tracing::error!(
             files = gone.len(),
-            "payload files are gone from the data folder; they will be fetched again if another node has a copy"
+            "payload files are gone from their disk; they will be fetched again if another node has a copy"
         );
     }
-    for Damaged { hash, missed, free, .. } in corrupt {
+    for Damaged { hash, missed, disk, free, .. } in corrupt {
         tracing::error!(%hash, "found a corrupt payload; it will be fetched again if another node has a copy");
         if !free {
             continue;
         }
-        let done = match missed {
-            Some(size) => folder.set_aside(*hash, *size).map(|left| arrivals.keep(*hash, left)),
-            None => folder.remove(*hash),
-        };
-        if let Err(error) = done {
-            tracing::warn!(%hash, %error, "cannot remove a corrupt payload file; it will be removed at the next start");
+        match (shared.online_disk(*disk), missed) {
+            (Some(disk), Some(size)) => arrivals.keep(*hash, disk.set_aside(*hash, *size)),
+            (Some(disk), None) => disk.remove(*hash, 0),
+            (None, _) => {}
         }
         pins.spare(&[*hash]);
     }
@@ -281,9 +294,11 @@ fn set_aside(shared: &Shared, outcome: &Outcome) {
 /// Removes the files of payloads that have no row any more, and spare files that made way.
 pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
     set_aside(shared, outcome);
-    let removed = outcome.files.iter().map(|hash| (hash, shared.folder.remove(*hash)));
-    for (hash, result) in removed.chain(outcome.shed.iter().map(|hash| (hash, shared.folder.shed(*hash)))) {
-        if let Err(error) = result {
+    for file in &outcome.files {
+        shared.online_disk(file.disk).inspect(|disk| disk.remove(file.hash, file.size));
+    }
+    for hash in &outcome.shed {
+        if let Err(error) = shared.folder.shed(*hash) {
             tracing::warn!(%hash, %error, "cannot remove a payload file; it will be removed at the next start");
         }
     }

@@ -1,7 +1,8 @@
 //! The writer's request queue. It is bounded, so callers wait when the disk cannot keep up (backpressure).
 
-use std::sync::OnceLock;
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::model::record::record_size;
@@ -10,9 +11,11 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::disks::file::{TempFile, Unlisted};
+use crate::disks::{DiskId, Location};
 use crate::payloads::pins::Pin;
 use crate::remote::RemoteChange;
-use crate::{Store, log};
+use crate::{Booking, Shared, Store, log};
 
 /// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
 const QUEUE: usize = 2048;
@@ -29,10 +32,47 @@ pub(crate) struct PayloadRow {
     pub(crate) hash: ContentHash,
     pub(crate) size: u64,
     pub(crate) inline: Option<Bytes>,
+    /// Where its file is, if it has one.
+    pub(crate) location: Location,
     /// Only readers want it.
     pub(crate) is_cache: bool,
     /// Keeps an earlier collection from unlinking the file before the row is committed.
     pub(crate) _pin: Pin,
+    pub(crate) _unlisted: Option<Arc<Unlisted>>,
+}
+
+impl PayloadRow {
+    /// A kept payload that goes into the database.
+    pub(crate) fn small(shared: &Arc<Shared>, hash: ContentHash, bytes: Bytes) -> Self {
+        let size = bytes.len() as u64;
+        Self { inline: Some(bytes), ..Self::of_file(shared, hash, size, Location::default()) }
+    }
+
+    /// A kept payload whose file has its final name.
+    pub(crate) fn of_file(shared: &Arc<Shared>, hash: ContentHash, size: u64, location: Location) -> Self {
+        Self { hash, size, inline: None, location, is_cache: false, _pin: Pin::new(shared, hash), _unlisted: None }
+    }
+
+    /// Keeps the space of an upload booked until the row counts it.
+    pub(crate) fn with(self, booking: Booking) -> Self {
+        Self { _pin: self._pin.with(booking), ..self }
+    }
+}
+
+impl Shared {
+    /// Makes the file of a payload durable under its name, with its tree if it has one. The caller queues the row.
+    pub(crate) fn place(
+        self: &Arc<Self>,
+        hash: ContentHash,
+        size: u64,
+        data: &TempFile,
+        tree: Option<&TempFile>,
+    ) -> io::Result<PayloadRow> {
+        let row = PayloadRow::of_file(self, hash, size, self.disks.locate(data.disk()));
+        self.pins.wait_until_spared(hash);
+        data.disk().place(hash, data, tree)?;
+        Ok(PayloadRow { _unlisted: Some(Arc::clone(&data.unlisted)), ..row })
+    }
 }
 
 pub(crate) enum Request {
@@ -47,6 +87,8 @@ pub(crate) enum Request {
     Schedule(Vec<(Vec<u8>, bool)>, Reply),
     /// Notes what happened in the remote tier.
     RemoteTier(RemoteChange, Reply),
+    /// Deletes those files on a disk that the database does not list there, and that nothing waits for.
+    Strays(DiskId, Vec<ContentHash>, Reply),
     /// Opens the store again.
     Reopen(Reply),
     /// Moves the whole journal into the tables, in a durable commit of the database.
@@ -74,6 +116,7 @@ impl Request {
             | Self::Meta(..)
             | Self::Schedule(..)
             | Self::RemoteTier(..)
+            | Self::Strays(..)
             | Self::Reopen(_)
             | Self::Checkpoint(_)
             | Self::Evict(_)
@@ -88,6 +131,7 @@ impl Request {
             | Self::Meta(.., reply)
             | Self::Schedule(_, reply)
             | Self::RemoteTier(_, reply)
+            | Self::Strays(.., reply)
             | Self::Reopen(reply)
             | Self::Checkpoint(reply)
             | Self::Evict(reply) => Some(reply),

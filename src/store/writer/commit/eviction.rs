@@ -12,32 +12,36 @@ use redb::Error;
 
 use super::Batch;
 use super::offloading::ByHash;
-use crate::space::SpaceState;
-use crate::{INLINE_MAX, Shared, tables};
+use crate::disks::DiskId;
+use crate::space::{Excess, SpaceState};
+use crate::{Shared, tables};
 
 /// The hand passes at most so many payloads in a commit. In the second half of them it spares none.
 const MAX_PASSED: usize = 2048;
 
 impl Batch<'_> {
-    /// Removes about so many bytes of cache, and then of spare files.
-    pub(crate) fn evict(&mut self, bytes: u64, shared: &Shared) -> Result<(), Error> {
-        let left = self.turn_hand(tables::CACHE, bytes, &shared.space, Self::remove_cache)?;
-        if shared.may_shed() {
-            self.turn_hand(tables::SPARE, left, &shared.space, |batch, hash, _| batch.shed(hash))?;
+    /// Removes about as much cache as is in the way, and then spare files.
+    pub(crate) fn evict(&mut self, excess: &Excess, shared: &Shared) -> Result<(), Error> {
+        for &(disk, bytes) in excess {
+            let left = self.turn_hand((tables::CACHE, disk), bytes, &shared.space, Self::remove_cache)?;
+            if shared.may_shed() {
+                self.turn_hand((tables::SPARE, disk), left, &shared.space, |batch, hash, _| batch.shed(hash))?;
+            }
         }
         Ok(())
     }
 
     pub(super) fn remove_cache(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         self.outcome.collected.push(hash);
-        self.outcome.files.extend((size > INLINE_MAX as u64).then_some(hash));
+        self.delete_file(hash)?;
         self.lose(hash, size).map(drop)
     }
 
-    /// Condemns and removes payloads of a table of sizes. Returns how many of the bytes it did not find.
+    /// Condemns and removes payloads of a table of sizes, on one disk or on any. Returns how many of the bytes it did
+    /// not find.
     fn turn_hand(
         &mut self,
-        table: ByHash,
+        (table, disk): (ByHash, Option<DiskId>),
         mut bytes: u64,
         space: &SpaceState,
         remove: impl Fn(&mut Self, ContentHash, u64) -> Result<(), Error>,
@@ -51,6 +55,9 @@ impl Batch<'_> {
             let Some((hash, size)) = ahead.chain(self.rows.range(table, ..)?).next().transpose()? else { break };
             let (hash, size) = (ContentHash(*hash.value()), size.value());
             *hand = hash.0;
+            if disk.is_some() && disk != Some(self.disk_of(hash)?) {
+                continue;
+            }
             let is_spared = space.read.remove(&hash).is_some() && passed < MAX_PASSED / 2;
             if !is_spared && self.pins.condemn_files(hash) {
                 remove(self, hash, size)?;

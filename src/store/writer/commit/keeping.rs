@@ -7,6 +7,7 @@ use redb::Error;
 
 use super::Batch;
 use crate::tables;
+use crate::writer::queue::PayloadRow;
 
 impl Batch<'_> {
     pub(super) fn change_keeping(&mut self, hash: ContentHash, change: KeepingChange) -> Result<(), Error> {
@@ -46,9 +47,10 @@ impl Batch<'_> {
     }
 
     /// Adds a payload that only readers want. A copy that is kept already stays so, and a pinned one is kept.
-    pub(crate) fn cached_payload(&mut self, hash: ContentHash, size: u64, inline: Option<&bytes::Bytes>) -> Result<(), Error> {
+    pub(crate) fn cached_payload(&mut self, row: &PayloadRow) -> Result<(), Error> {
+        let hash = row.hash;
         let before = self.rows.copy(hash)?;
-        self.payload(hash, size, inline)?;
+        self.payload(hash, row.size, row.inline.as_ref(), row.location)?;
         if retention::arrives_as_cache(before, self.rows.is_pinned(hash)?) { self.mark_cache(hash) } else { Ok(()) }
     }
 
@@ -58,6 +60,7 @@ impl Batch<'_> {
             self.rows.insert(tables::CACHE, &hash.0, copy.size);
             self.outcome.usage.cached += 1;
             self.outcome.usage.cached_bytes += copy.size;
+            self.count_on(self.disk_of(hash)?, |usage| usage.cached_bytes += copy.size);
         }
         Ok(())
     }
@@ -71,6 +74,7 @@ impl Batch<'_> {
         let Some(size) = self.rows.get(tables::CACHE, &hash.0)?.map(|row| row.value()) else { return Ok(false) };
         self.rows.remove(tables::CACHE, &hash.0);
         (usage.cached, usage.cached_bytes) = (usage.cached - 1, usage.cached_bytes.saturating_sub(size));
+        self.count_on(self.disk_of(hash)?, |usage| usage.cached_bytes = usage.cached_bytes.saturating_sub(size));
         self.newly_kept.push(hash);
         Ok(true)
     }

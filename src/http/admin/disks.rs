@@ -1,0 +1,69 @@
+//! Routes for the disks of this node besides its data folder.
+
+use actix_web::web::{Data, Query};
+use actix_web::{HttpResponse, delete, get, put};
+use gossip_cdn_schema::status::disks::{DiskArgument, DisksResponse};
+use gossip_cdn_service::{Error, Service};
+use serde::Deserialize;
+
+use crate::NO_STORE;
+use crate::auth::may::{MayAdmin, MayRead, Membership};
+use crate::errors::HttpError;
+
+/// Which disk to change.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DiskQuery {
+    /// The absolute path of its folder on the node's machine, and perhaps `=` and the most bytes of files, such as
+    /// `/mnt/disk4=4TB`.
+    disk: String,
+    /// With `true`, a new disk may replace an offline one or delete the unknown files of another node, and a disk is
+    /// removed without moving its files.
+    #[serde(default)]
+    force: bool,
+}
+
+impl DiskQuery {
+    fn disk(&self) -> Result<DiskArgument, Error> {
+        self.disk.parse().map_err(|why| Error::Invalid("bad-query", format!("{why}.")))
+    }
+}
+
+/// Returns the disks of this node besides its data folder.
+#[utoipa::path(tag = "node", responses((status = 200, description = "The disks, by their paths", body = DisksResponse)))]
+#[get("/-/disks")]
+pub(crate) async fn list_disks(_may: MayRead, service: Data<Service>) -> HttpResponse {
+    answer(&service)
+}
+
+/// Adds a disk to this node, or changes its size.
+#[utoipa::path(tag = "node", params(DiskQuery),
+    responses((status = 200, description = "The disk is in use", body = DisksResponse),
+              (status = 409, description = "The disk cannot be used", content_type = "application/problem+json")))]
+#[put("/-/disks")]
+pub(crate) async fn add_disk(
+    _may: MayAdmin<Membership>,
+    query: Query<DiskQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    service.add_disk(query.disk()?, query.force).await?;
+    Ok(answer(&service))
+}
+
+/// Moves the files of a disk to the other disks of this node. Repeat the request until the disk is no longer listed.
+#[utoipa::path(tag = "node", params(DiskQuery),
+    responses((status = 200, description = "The disk is being emptied, or is removed", body = DisksResponse),
+              (status = 409, description = "The disk is unknown or offline, or the others lack room", content_type = "application/problem+json")))]
+#[delete("/-/disks")]
+pub(crate) async fn remove_disk(
+    _may: MayAdmin<Membership>,
+    query: Query<DiskQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    service.remove_disk(query.disk()?, query.force).await?;
+    Ok(answer(&service))
+}
+
+fn answer(service: &Service) -> HttpResponse {
+    HttpResponse::Ok().insert_header(NO_STORE).json(service.disks())
+}

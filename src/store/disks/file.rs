@@ -1,0 +1,209 @@
+//! Open files on a [`Disk`]. Each call, and the closing, runs where that disk wants it.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bao_tree::io::sync::{ReadAt, WriteAt};
+
+use super::disk::Disk;
+use super::shelves::remove;
+use super::{DiskUsage, direct, threads};
+use crate::fill_if_cached;
+use crate::folder::faults::Operation;
+use crate::folder::sync_dir;
+
+/// An open file. Clones share it.
+#[derive(Clone)]
+pub(crate) struct DiskFile(Arc<Open>);
+
+struct Open {
+    disk: Arc<Disk>,
+    /// Only a drop takes it.
+    file: Option<File>,
+}
+
+/// A file without its final name. It is removed when dropped, unless it got that name or is meant to stay.
+pub(crate) struct TempFile {
+    pub(super) path: PathBuf,
+    pub(crate) file: DiskFile,
+    pub(super) stays: AtomicBool,
+    pub(crate) unlisted: Arc<Unlisted>,
+}
+
+/// The bytes of a file that count against the limit of a further disk until this is dropped. Keep it until the database
+/// lists the file.
+pub(crate) struct Unlisted {
+    disk: Arc<Disk>,
+    bytes: AtomicU64,
+}
+
+impl DiskFile {
+    pub(super) fn new(disk: &Arc<Disk>, file: File) -> Self {
+        Self(Arc::new(Open { disk: Arc::clone(disk), file: Some(file) }))
+    }
+
+    pub(crate) fn disk(&self) -> &Arc<Disk> {
+        &self.0.disk
+    }
+
+    fn file(&self) -> &File {
+        self.0.file.as_ref().expect("a file is open until it is dropped")
+    }
+
+    fn run<T: Send + 'static>(&self, work: impl FnOnce(&Disk, &File) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        let this = self.clone();
+        self.disk().run(move || work(this.disk(), this.file()))
+    }
+
+    /// Calls `write` with the bytes, which are copied only if they have to change threads.
+    fn write_with(&self, offset: u64, bytes: &[u8], write: fn(&Disk, &File, u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+        if self.disk().is_at_hand() {
+            return write(self.disk(), self.file(), offset, bytes);
+        }
+        let bytes = bytes.to_vec();
+        self.run(move |disk, file| write(disk, file, offset, &bytes))
+    }
+
+    /// Writes through the page cache.
+    pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_with(offset, bytes, |disk, file, offset, bytes| file.write_all_at(bytes, offset).and_then(|()| disk.measure()))
+    }
+
+    /// Writes bytes that will not be read soon.
+    pub(crate) fn write_around_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_with(offset, bytes, |disk, file, offset, bytes| {
+            disk.faults.inject(file, Operation::Write(offset, bytes))?;
+            direct::write(file, offset, bytes).and_then(|()| disk.measure())
+        })
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.run(|disk, file| disk.faults.inject(file, Operation::Sync).and_then(|()| file.sync_data()))
+    }
+
+    pub(crate) fn length(&self) -> io::Result<u64> {
+        self.run(|_, file| Ok(file.metadata()?.len()))
+    }
+
+    pub(crate) fn set_length(&self, length: u64) -> io::Result<()> {
+        self.run(move |_, file| file.set_len(length))
+    }
+
+    /// See [`fill_if_cached`]. This never waits for the disk.
+    pub(crate) fn fill_if_cached(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        self.disk().is_online() && fill_if_cached(self.file(), offset, buffer)
+    }
+
+    /// Reads from a disk that may be offline. One that was unmounted, or hangs only in writes, still has the bytes.
+    pub(crate) fn rescue(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let this = self.clone();
+        threads::unless_hanging(move || {
+            let mut bytes = vec![0; length];
+            // A write that hangs has left the flag set.
+            direct::set_direct(this.file(), false)?;
+            FileExt::read_exact_at(this.file(), &mut bytes, offset).map(|()| bytes)
+        })
+    }
+}
+
+impl ReadAt for DiskFile {
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.disk().is_at_hand() {
+            return FileExt::read_at(self.file(), buffer, position);
+        }
+        let mut bytes = vec![0; buffer.len()];
+        let (count, bytes) = self.run(move |_, file| Ok((FileExt::read_at(file, &mut bytes, position)?, bytes)))?;
+        buffer[..count].copy_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+}
+
+impl WriteAt for DiskFile {
+    fn write_at(&mut self, position: u64, bytes: &[u8]) -> io::Result<usize> {
+        self.write(position, bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        if let Some((queues, file)) = self.disk.queues.as_ref().zip(self.file.take()) {
+            queues.bytes.queue(move || drop(file));
+        }
+    }
+}
+
+impl TempFile {
+    pub(super) fn new(path: PathBuf, file: DiskFile, stays: bool) -> Self {
+        let unlisted = Arc::new(Unlisted { disk: Arc::clone(file.disk()), bytes: 0.into() });
+        Self { path, file, stays: stays.into(), unlisted }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn disk(&self) -> &Arc<Disk> {
+        self.file.disk()
+    }
+
+    /// Lets a file on a further disk grow to `length` bytes, of which `written` are about to be written. Fails with
+    /// [`io::ErrorKind::StorageFull`].
+    pub(crate) fn grow(&self, usage: DiskUsage, length: u64, written: u64) -> io::Result<()> {
+        let more = length.saturating_sub(self.unlisted.bytes.load(Ordering::Relaxed));
+        self.disk().admit(usage, more, written)?;
+        self.unlisted.bytes.fetch_add(more, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Makes the file durable under that name in that folder of its disk.
+    pub(crate) fn keep(&self, dir: &Path, name: &str) -> io::Result<()> {
+        self.file.sync()?;
+        self.rename(dir.join(name))?;
+        let dir = dir.to_owned();
+        self.disk().run(move || sync_dir(&dir))
+    }
+
+    pub(super) fn rename(&self, to: PathBuf) -> io::Result<()> {
+        let from = self.path.clone();
+        self.disk().run_in_order(move || std::fs::rename(from, to))?;
+        self.stays.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Has the file removed when it is dropped.
+    pub(crate) fn discard(&self) {
+        self.stays.store(false, Ordering::Relaxed);
+    }
+
+    /// Removes the name of the file. Open readers can read on.
+    pub(crate) fn unlink(&self) {
+        let path = self.path.clone();
+        self.disk().run_later(move || {
+            if let Err(error) = remove(&path) {
+                tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file; it will be removed at the next start");
+            }
+        });
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        if !self.stays.load(Ordering::Relaxed) {
+            self.unlink();
+        }
+    }
+}
+
+impl Drop for Unlisted {
+    fn drop(&mut self) {
+        self.disk.condition.lock().unlisted -= *self.bytes.get_mut();
+    }
+}

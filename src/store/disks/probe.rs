@@ -1,0 +1,134 @@
+//! Decides whether a further disk is online, by a probe each second.
+//!
+//! 1. A probe reads the marker. It also writes if work on the disk has failed or is slow, so an idle disk can sleep.
+//! 2. A disk goes offline when a probe fails, or takes longer than [`HANG`]. Other work may take as long as it needs,
+//!    unless it has held all threads of the disk for three times as long.
+//! 3. It returns when all earlier work on it has ended, and a probe succeeds.
+//! 4. A disk whose marker names another node of the network is **inherited**: the database knows nothing of its files.
+//!    The node writes its own name there only when it has all records, or when an operator says so. Open networks have
+//!    no id, so there only the operator counts.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::Owner;
+use super::disk::{Disk, Queues, WORKERS};
+use super::threads::{HANG, hanging};
+use super::upkeep::Chores;
+use crate::Shared;
+
+/// What a probe needs to know of its node.
+#[derive(Clone)]
+pub(super) struct User {
+    pub(super) owner: Owner,
+    has_all_records: bool,
+    data_folder: PathBuf,
+}
+
+impl Shared {
+    pub(super) fn user(&self) -> User {
+        let identity = self.identity.lock();
+        let network = identity.node_credentials.as_ref().map(|credentials| credentials.network.id);
+        let owner = Owner { cluster: self.options.cluster.clone(), network, node: identity.id };
+        User { owner, has_all_records: self.disks.has_all_records.load(Ordering::Relaxed), data_folder: self.folder.dir.clone() }
+    }
+}
+
+impl Disk {
+    /// Begins a probe of a further disk, or gives up waiting for the last one. Does not block.
+    pub(super) fn supervise(self: &Arc<Self>, user: User) {
+        let Some(Queues { bytes, names, probes }) = &self.queues else { return };
+        if probes.delay(1) > HANG || bytes.delay(WORKERS) > 3 * HANG {
+            self.give_up(&hanging());
+        } else if probes.backlog() == 0 && (self.is_online() || bytes.backlog() + names.backlog() == 0) {
+            let disk = Arc::clone(self);
+            probes.queue(move || drop(disk.probe(&user).inspect_err(|error| disk.give_up(error))));
+        }
+    }
+
+    /// Runs the first probe, and waits for it. Fails with [`io::ErrorKind::WouldBlock`] if another node uses the disk.
+    pub(super) fn probe_first(self: &Arc<Self>, user: User) -> io::Result<()> {
+        let (disk, (done, result)) = (Arc::clone(self), std::sync::mpsc::sync_channel(1));
+        if let Some(queues) = &self.queues {
+            queues.probes.queue(move || drop(done.send(disk.probe(&user).inspect_err(|error| disk.give_up(error)))));
+        }
+        result.recv_timeout(HANG).unwrap_or_else(|_| Err(hanging()))
+    }
+
+    fn give_up(&self, error: &io::Error) {
+        let why = match error.kind() == io::ErrorKind::NotFound {
+            true => "it is not mounted, or a different disk is mounted there".to_owned(),
+            false => error.to_string(),
+        };
+        if self.go_offline(why.clone()) {
+            tracing::error!(disk = %self.path.display(), "a disk is offline: {why}. Its files count as missing until it returns");
+        }
+    }
+
+    fn probe(&self, user: &User) -> io::Result<()> {
+        let (was_online, is_doubted) = (self.is_online(), std::mem::take(&mut self.condition.lock().is_doubted));
+        let marked = match Owner::read(&self.root) {
+            // The name of the folder shows that it is the right disk.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
+            marked => Some(marked?),
+        };
+        if marked.as_ref().is_some_and(|marked| !marked.admits(&user.owner)) {
+            return Err(io::Error::other("it belongs to another network"));
+        }
+        let lock = if was_online { None } else { Some(self.lock()?) };
+        if !was_online || is_doubted || self.is_slow() {
+            self.try_writing()?;
+        }
+        let is_own = marked.as_ref().is_some_and(|marked| marked.node == user.owner.node)
+            || user.has_all_records && user.owner.network.is_some()
+            || self.condition.lock().is_taken_over;
+        if is_own && marked.as_ref() != Some(&user.owner) {
+            user.owner.write(&self.root)?;
+        }
+        if std::mem::replace(&mut self.condition.lock().is_inherited, !is_own) && is_own {
+            self.chores.lock().needs_check = true;
+        }
+        self.measure()?;
+        lock.map_or(Ok(()), |lock| self.go_online(lock, user))
+    }
+
+    fn open_lock(&self) -> io::Result<File> {
+        OpenOptions::new().create(true).truncate(false).write(true).open(self.root.join("lock"))
+    }
+
+    fn lock(&self) -> io::Result<File> {
+        let lock = self.open_lock()?;
+        match lock.try_lock() {
+            Ok(()) => Ok(lock),
+            Err(TryLockError::WouldBlock) => Err(io::Error::new(io::ErrorKind::WouldBlock, "another node is using it")),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    /// A disk that is merely full still works.
+    fn try_writing(&self) -> io::Result<()> {
+        let file = self.open_lock()?;
+        match file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Ok(()),
+            written => written,
+        }
+    }
+
+    fn go_online(&self, lock: File, user: &User) -> io::Result<()> {
+        self.prepare()?;
+        let partials = self.find_partials()?;
+        let device = lock.metadata()?.dev();
+        let is_shared = device == user.data_folder.metadata()?.dev();
+        let is_on_root = device == Path::new("/").metadata()?.dev() && !self.path.starts_with(std::path::absolute(&user.data_folder)?);
+        *self.chores.lock() = Chores::after_outage(partials);
+        let mut condition = self.condition.lock();
+        (condition.is_shared, condition.is_on_root) = (is_shared, is_on_root);
+        (condition.trouble, condition.lock, condition.freeing) = (None, Some(lock), 0);
+        tracing::info!(disk = %self.path.display(), "a disk is online");
+        Ok(())
+    }
+}

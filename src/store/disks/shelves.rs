@@ -1,0 +1,287 @@
+//! Where a disk keeps its files.
+//!
+//! ```text
+//! payloads/ab/   large payloads by the first byte of their hash: <hash>, and <hash>.obao (Merkle tree) above 1 MiB
+//! partial/       partly transferred payloads: <hash>.<size>.<n>, each with its Merkle tree
+//! tmp/           uploads in progress; emptied whenever the disk comes into use
+//! ```
+//!
+//! 1. Files get their final names atomically: fsync of the file, rename, fsync of the folder ([`Disk::place`]).
+//! 2. Nothing here creates the folder that holds these three. So nothing lands on the mount point of a disk that is
+//!    gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use gossip_cdn_protocol::ContentHash;
+
+use super::disk::Disk;
+use super::file::{DiskFile, TempFile};
+use crate::folder::sync_dir;
+
+/// Most deletions that wait for a further disk. The files of others become strays.
+const MAX_DELETIONS: usize = 1 << 16;
+
+/// What one subfolder of `payloads/` contains.
+#[derive(Default)]
+pub(crate) struct Shelf {
+    pub(crate) files: BTreeSet<ContentHash>,
+    pub(crate) trees: BTreeSet<ContentHash>,
+}
+
+/// An unfinished payload in `partial/`.
+#[derive(Clone)]
+pub(crate) struct Partial {
+    pub(crate) disk: Arc<Disk>,
+    /// Length of the whole payload in bytes, as a record claimed.
+    pub(crate) size: u64,
+    path: PathBuf,
+}
+
+impl Disk {
+    /// The path of a large payload's file.
+    pub(crate) fn payload(&self, hash: ContentHash) -> PathBuf {
+        self.shelf_dir(hash.0[0]).join(hash.to_string())
+    }
+
+    /// The path of a large payload's tree.
+    pub(crate) fn outboard(&self, hash: ContentHash) -> PathBuf {
+        outboard_of(&self.payload(hash))
+    }
+
+    /// The folder of large payloads.
+    pub(crate) fn payloads(&self) -> PathBuf {
+        self.root.join("payloads")
+    }
+
+    fn shelf_dir(&self, byte: u8) -> PathBuf {
+        self.payloads().join(format!("{byte:02x}"))
+    }
+
+    /// Creates the folders that are missing, and empties `tmp/`. Nothing else may use the disk meanwhile.
+    pub(crate) fn prepare(&self) -> io::Result<()> {
+        self.make_dirs()?;
+        for entry in fs::read_dir(self.root.join("tmp"))? {
+            let path = entry?.path();
+            if path.is_dir() { fs::remove_dir_all(path) } else { remove(&path) }?;
+        }
+        Ok(())
+    }
+
+    /// Creates all shelves at once, so that no upload has to make one durable. Call it where the disk is at hand.
+    pub(crate) fn make_dirs(&self) -> io::Result<()> {
+        make_all(&self.root, ["tmp", "partial", "payloads"].map(|name| self.root.join(name)))?;
+        make_all(&self.payloads(), (0..=u8::MAX).map(|byte| self.shelf_dir(byte)))
+    }
+
+    /// Lists the subfolder of the payloads whose hashes begin with `byte`. One that is gone is empty.
+    pub(crate) fn shelf(self: &Arc<Self>, byte: u8) -> io::Result<Shelf> {
+        let dir = self.shelf_dir(byte);
+        self.run(move || {
+            let mut shelf = Shelf::default();
+            let entries = match fs::read_dir(dir) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(shelf),
+                entries => entries?,
+            };
+            for entry in entries {
+                let name = entry?.file_name();
+                let name = name.to_str().unwrap_or_default();
+                match name.strip_suffix(".obao") {
+                    Some(stem) => shelf.trees.extend(stem.parse::<ContentHash>()),
+                    None => shelf.files.extend(name.parse::<ContentHash>()),
+                }
+            }
+            Ok(shelf)
+        })
+    }
+
+    /// Opens a file of this disk for reading; `None` if there is none.
+    pub(crate) fn open(self: &Arc<Self>, path: PathBuf) -> io::Result<Option<DiskFile>> {
+        let disk = Arc::clone(self);
+        match self.run(move || Ok(DiskFile::new(&disk, File::open(path)?))) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            opened => opened.map(Some),
+        }
+    }
+
+    /// Waits for the deletions that were queued so far.
+    pub(crate) fn await_deletions(self: &Arc<Self>) -> io::Result<()> {
+        self.run_in_order(|| Ok(()))
+    }
+
+    /// A free name in `tmp/`.
+    pub(crate) fn free_temporary(&self) -> PathBuf {
+        self.root.join("tmp").join(self.next_number().to_string())
+    }
+
+    /// A new file in `tmp/`.
+    pub(crate) fn temporary(self: &Arc<Self>) -> io::Result<TempFile> {
+        let (disk, path) = (Arc::clone(self), self.free_temporary());
+        self.run(move || {
+            let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
+            Ok(TempFile::new(path, DiskFile::new(&disk, file), false))
+        })
+    }
+
+    /// A second name in `tmp/` for a file of this disk.
+    pub(crate) fn link(self: &Arc<Self>, original: PathBuf) -> io::Result<TempFile> {
+        let (disk, path) = (Arc::clone(self), self.free_temporary());
+        self.run(move || {
+            let file = DiskFile::new(&disk, OpenOptions::new().write(true).open(&original)?);
+            fs::hard_link(original, &path).map(|()| TempFile::new(path, file, false))
+        })
+    }
+
+    /// Gives a payload, and its tree if it has one, their final names. Both are durable when this returns.
+    pub(crate) fn place(self: &Arc<Self>, hash: ContentHash, data: &TempFile, outboard: Option<&TempFile>) -> io::Result<()> {
+        std::iter::once(data).chain(outboard).try_for_each(|temporary| temporary.file.sync())?;
+        // Place the tree first, so that a payload file never exists without its tree.
+        outboard.map_or(Ok(()), |outboard| outboard.rename(self.outboard(hash)))?;
+        data.rename(self.payload(hash))?;
+        self.sync_shelf(hash)
+    }
+
+    /// Makes a file durable that already has its final name, and gives it its tree if it has one.
+    pub(crate) fn adopt(self: &Arc<Self>, hash: ContentHash, data: &DiskFile, outboard: Option<&TempFile>) -> io::Result<()> {
+        data.sync()?;
+        if let Some(outboard) = outboard {
+            outboard.file.sync()?;
+            outboard.rename(self.outboard(hash))?;
+        }
+        self.sync_shelf(hash)
+    }
+
+    fn sync_shelf(self: &Arc<Self>, hash: ContentHash) -> io::Result<()> {
+        let dir = self.shelf_dir(hash.0[0]);
+        self.run(move || sync_dir(&dir))
+    }
+
+    /// Removes a large payload of so many bytes, without waiting for a further disk. Open readers can read on.
+    pub(crate) fn remove(self: &Arc<Self>, hash: ContentHash, size: u64) {
+        if self.queues.as_ref().is_some_and(|queues| queues.names.backlog() >= MAX_DELETIONS) {
+            self.chores.lock().needs_check = true;
+            return;
+        }
+        let disk = Arc::clone(self);
+        self.condition.lock().freeing += size;
+        self.run_later(move || {
+            if let Err(error) = remove(&disk.payload(hash)).and_then(|()| remove(&disk.outboard(hash))).and_then(|()| disk.measure()) {
+                tracing::warn!(%hash, %error, "cannot remove a payload file; it will be removed at the next start");
+            }
+            let mut condition = disk.condition.lock();
+            condition.freeing = condition.freeing.saturating_sub(size);
+        });
+    }
+
+    /// New files in `partial/` for a payload and its tree. They outlive a crash and a drop, until they are discarded.
+    pub(crate) fn partial(self: &Arc<Self>, hash: ContentHash, size: u64) -> io::Result<(TempFile, TempFile)> {
+        self.free_partial(hash, size).open()
+    }
+
+    fn free_partial(self: &Arc<Self>, hash: ContentHash, size: u64) -> Partial {
+        Partial { disk: Arc::clone(self), size, path: self.root.join("partial").join(format!("{hash}.{size}.{}", self.next_number())) }
+    }
+
+    /// Turns a damaged payload into an unfinished one, so that its good parts need not be fetched again. Does not wait
+    /// for a further disk. Open readers can read on.
+    pub(crate) fn set_aside(self: &Arc<Self>, hash: ContentHash, size: u64) -> Partial {
+        let partial = self.free_partial(hash, size);
+        let (from, to) = (self.payload(hash), partial.path.clone());
+        self.run_later(move || {
+            let tree = match fs::rename(outboard_of(&from), outboard_of(&to)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => File::create(outboard_of(&to)).map(drop),
+                renamed => renamed,
+            };
+            if let Err(error) = tree.and_then(|()| fs::rename(from, to)) {
+                tracing::warn!(%hash, %error, "cannot remove a corrupt payload file");
+            }
+        });
+        partial
+    }
+
+    /// Finds the unfinished payloads of earlier runs, one for each hash, and removes everything else in `partial/`.
+    /// Later files get other names. Nothing else may use the disk meanwhile.
+    pub(crate) fn find_partials(&self) -> io::Result<Vec<PathBuf>> {
+        let entries = fs::read_dir(self.root.join("partial"))?;
+        let paths: BTreeSet<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+        let mut left = BTreeMap::new();
+        for path in paths.iter().filter(|path| paths.contains(&outboard_of(path))) {
+            if let Some((hash, _, number)) = partial_name(path) {
+                self.skip_numbers_until(number);
+                left.entry(hash).or_insert(path);
+            }
+        }
+        let kept = BTreeSet::from_iter(left.values().flat_map(|path| [(*path).clone(), outboard_of(path)]));
+        paths.difference(&kept).try_for_each(|path| remove(path))?;
+        Ok(left.into_values().cloned().collect())
+    }
+}
+
+impl Partial {
+    /// Describes a file that [`Disk::find_partials`] has found.
+    pub(crate) fn at(disk: &Arc<Disk>, path: PathBuf) -> Option<(ContentHash, Self)> {
+        partial_name(&path).map(|(hash, size, _)| (hash, Self { disk: Arc::clone(disk), size, path }))
+    }
+
+    /// Describes the file of an unfinished payload, so that it can be closed and opened again.
+    pub(crate) fn of(size: u64, data: &TempFile) -> Self {
+        Self { disk: Arc::clone(data.disk()), size, path: data.path.clone() }
+    }
+
+    /// Opens the payload's file and its tree, or creates them.
+    pub(crate) fn open(&self) -> io::Result<(TempFile, TempFile)> {
+        let Self { disk, path, .. } = self.clone();
+        self.disk.run_in_order(move || {
+            let open = |path: PathBuf| {
+                let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
+                io::Result::Ok(TempFile::new(path, DiskFile::new(&disk, file), true))
+            };
+            Ok((open(path.clone())?, open(outboard_of(&path))?))
+        })
+    }
+
+    /// The bytes that its file takes in the data folder. The file has holes where parts are missing.
+    pub(crate) fn allocated(&self) -> u64 {
+        if self.disk.is_further() { 0 } else { fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks().saturating_mul(512)) }
+    }
+
+    /// Removes the payload's file and its tree.
+    pub(crate) fn remove(self) {
+        let Self { disk, path, .. } = self;
+        disk.run_later(move || {
+            if let Err(error) = remove(&path).and_then(|()| remove(&outboard_of(&path))) {
+                tracing::warn!(%error, "cannot remove the file of an abandoned transfer; the file will be removed at the next start");
+            }
+        });
+    }
+}
+
+/// Creates those folders in `parent` that are missing, durably.
+fn make_all(parent: &Path, dirs: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
+    let missing = Vec::from_iter(dirs.into_iter().filter(|dir| !dir.is_dir()));
+    missing.iter().try_for_each(|dir| DirBuilder::new().mode(0o700).create(dir))?;
+    if missing.is_empty() { Ok(()) } else { sync_dir(parent) }
+}
+
+/// Removes a file, if it exists.
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn outboard_of(file: &Path) -> PathBuf {
+    file.with_added_extension("obao")
+}
+
+/// The hash, the size and the number in the name of an unfinished payload.
+fn partial_name(path: &Path) -> Option<(ContentHash, u64, u64)> {
+    let mut fields = path.file_name()?.to_str()?.split('.');
+    let (hash, size, number) = (fields.next()?, fields.next()?, fields.next()?);
+    fields.next().is_none().then_some((hash.parse().ok()?, size.parse().ok()?, number.parse().ok()?))
+}

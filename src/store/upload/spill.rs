@@ -1,0 +1,109 @@
+//! Writes the file of a payload whose hash is not known yet, and moves it to another disk if its own fails or fills.
+//!
+//! The bytes that were written so far are then read back, and count only if they have the SHA-256 of those that
+//! arrived.
+
+use std::io;
+use std::sync::Arc;
+
+use gossip_cdn_protocol::{ContentHash, Sha256Digest};
+use sha2::{Digest as _, Sha256};
+
+use crate::Shared;
+use crate::disks::DiskId;
+use crate::disks::disk::Disk;
+use crate::disks::file::TempFile;
+use crate::payloads::tree::{TREELESS_MAX, TreeFile};
+use crate::writer::queue::PayloadRow;
+
+/// The file and tree of a payload of several blocks, as far as they are written.
+pub(crate) struct Spill {
+    written: Written,
+    tree: TreeFile,
+}
+
+/// The bytes so far.
+struct Written {
+    data: TempFile,
+    length: u64,
+    sha256: Sha256,
+    /// This file's disk, and those that it has left.
+    tried: Vec<DiskId>,
+}
+
+impl Spill {
+    /// Begins a payload of at least so many bytes.
+    pub(crate) fn new(shared: &Shared, bytes: u64) -> io::Result<Self> {
+        let mut tried = Vec::new();
+        shared.on_any_disk(bytes, &mut tried, Self::on).map(|spill| spill.after(tried))
+    }
+
+    fn on(disk: &Arc<Disk>) -> io::Result<Self> {
+        let written = Written { data: disk.temporary()?, length: 0, sha256: Sha256::new(), tried: Vec::new() };
+        Ok(Self { written, tree: TreeFile::new(disk.temporary()?) })
+    }
+
+    fn after(self, tried: Vec<DiskId>) -> Self {
+        Self { written: Written { tried, ..self.written }, ..self }
+    }
+
+    pub(crate) fn length(&self) -> u64 {
+        self.written.length
+    }
+
+    /// Takes the next block. Only the last one may end inside a group.
+    pub(crate) fn absorb(mut self, shared: &Shared, block: &[u8]) -> io::Result<Self> {
+        while let Err(error) = self.append(shared, block) {
+            self = self.written.relocate(shared, block.len() as u64, error)?;
+        }
+        Ok(self)
+    }
+
+    fn append(&mut self, shared: &Shared, block: &[u8]) -> io::Result<()> {
+        let Written { data, length, sha256, .. } = &mut self.written;
+        let room = shared.claim_room_in(data, *length + block.len() as u64, block.len() as u64)?;
+        data.file.write_around_cache(*length, block)?;
+        drop(room);
+        self.tree.update(block)?;
+        *length += block.len() as u64;
+        sha256.update(block);
+        Ok(())
+    }
+
+    /// Makes the payload durable after its last block. The caller queues the row.
+    pub(crate) fn place(mut self, shared: &Arc<Shared>) -> io::Result<(PayloadRow, Sha256Digest)> {
+        loop {
+            let Self { written, tree } = self;
+            let place = |(hash, outboard): (ContentHash, TempFile)| {
+                shared.place(hash, written.length, &written.data, Some(&outboard).filter(|_| written.length > TREELESS_MAX as u64))
+            };
+            match tree.finish().and_then(place) {
+                Ok(row) => return Ok((row, Sha256Digest(written.sha256.finalize().into()))),
+                Err(error) => self = written.relocate(shared, 0, error)?,
+            }
+        }
+    }
+}
+
+impl Written {
+    /// Copies the bytes to a disk that has room for `more` besides. Fails with `error` if there is none.
+    fn relocate(mut self, shared: &Shared, more: u64, error: io::Error) -> io::Result<Spill> {
+        let mut tried = std::mem::take(&mut self.tried);
+        let error = self.data.disk().blamed_for(error);
+        match shared.on_any_disk(self.length + more, &mut tried, |disk| self.copy_to(shared, disk)) {
+            Ok(Some(spill)) => Ok(spill.after(tried)),
+            Ok(None) | Err(_) => Err(error),
+        }
+    }
+
+    /// `None` if the bytes cannot be read back.
+    fn copy_to(&self, shared: &Shared, disk: &Arc<Disk>) -> io::Result<Option<Spill>> {
+        let mut spill = Spill::on(disk)?;
+        while let rest @ 1.. = self.length - spill.length() {
+            let length = usize::try_from(rest).map_or(TREELESS_MAX, |rest| rest.min(TREELESS_MAX));
+            let Ok(block) = self.data.file.rescue(spill.length(), length) else { return Ok(None) };
+            spill.append(shared, &block)?;
+        }
+        Ok((spill.written.sha256.clone().finalize() == self.sha256.clone().finalize()).then_some(spill))
+    }
+}
