@@ -6,6 +6,7 @@
 #![cfg_attr(not(feature = "long"), expect(dead_code, clippy::unwrap_used, reason = "the long scenarios are compiled, but not run"))]
 
 mod base;
+mod blocks;
 mod broadcasts;
 mod closed;
 mod conditional;

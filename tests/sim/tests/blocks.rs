@@ -1,0 +1,25 @@
+//! Tests the rules for files as lists of blocks, in their model.
+
+use gossip_cdn_sim::models::blocks::{BUGS, simulate};
+
+fn run(seeds: u64) {
+    let takeovers: u64 = (1..=seeds).map(|seed| simulate(seed, None).unwrap() as u64).sum();
+    assert!(takeovers > 5 * seeds, "only {takeovers} versions have taken over blocks");
+}
+
+#[test]
+fn some_seeds_lose_no_block_and_leave_none() {
+    run(20);
+}
+
+#[cfg_attr(feature = "long", test)]
+fn ten_thousand_seeds_lose_no_block_and_leave_none() {
+    run(10_000);
+}
+
+#[cfg_attr(feature = "long", test)]
+fn each_rule_for_blocks_is_needed() {
+    for bug in BUGS {
+        assert!((1..=2000).any(|seed| simulate(seed, Some(bug)).is_err()), "{bug:?} is not caught");
+    }
+}
