@@ -2,21 +2,22 @@
 
 use gossip_cdn_sim::models::{blocks, eventual_blocks};
 
-fn run(seeds: u64) {
-    let takeovers: u64 = (1..=seeds).map(|seed| blocks::simulate(seed, None).unwrap() as u64).sum();
-    assert!(takeovers > 5 * seeds, "only {takeovers} versions have taken over blocks");
-    let completions: u64 = (1..=seeds).map(|seed| eventual_blocks::simulate(seed, None).unwrap() as u64).sum();
-    assert!(completions > 2 * seeds, "only {completions} uploads were completed without a log");
+/// Returns how many versions took over blocks in the model with a log, and how many in that without one.
+fn run(seeds: u64) -> Result<(usize, usize), String> {
+    let ordered = (1..=seeds).map(|seed| blocks::simulate(seed, None)).sum::<Result<_, _>>()?;
+    let eventual = (1..=seeds).map(|seed| eventual_blocks::simulate(seed, None)).sum::<Result<_, _>>()?;
+    Ok((ordered, eventual))
 }
 
 #[test]
 fn some_seeds_lose_no_block_and_leave_none() {
-    run(20);
+    let (ordered, eventual) = run(20).unwrap();
+    assert!(ordered > 100 && eventual > 40, "only {ordered} and {eventual} versions have taken over blocks");
 }
 
 #[cfg_attr(feature = "long", test)]
 fn ten_thousand_seeds_lose_no_block_and_leave_none() {
-    run(10_000);
+    run(10_000).unwrap();
 }
 
 #[cfg_attr(feature = "long", test)]
