@@ -39,7 +39,7 @@ impl Transport {
 pub fn is_https(request: &HttpRequest) -> bool {
     let client = crate::request::sender_of(request).address;
     let is_proxied = request.peer_addr().is_some_and(|peer| peer.ip().to_canonical() != client.to_canonical());
-    let forwarded = request.headers().get("x-forwarded-proto").filter(|_| is_proxied);
+    let forwarded = proxies::scheme_of(request.headers(), client).filter(|_| is_proxied);
     forwarded.map_or(request.conn_data::<Encrypted>().is_some(), |scheme| scheme == "https")
 }
 

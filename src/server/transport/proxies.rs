@@ -53,7 +53,7 @@ impl TrustedProxies {
         }
         let headers = &request.headers;
         let listed = self.follow(hops(headers, header::X_FORWARDED_FOR.as_str()).map(parse_hop));
-        let forwarded = self.follow(hops(headers, header::FORWARDED.as_str()).map(|element| parse_hop(parameter_for(element)?)));
+        let forwarded = self.follow(hops(headers, header::FORWARDED.as_str()).map(|element| parse_hop(parameter(element, "for")?)));
         match (listed, forwarded) {
             // Most proxies write one of the two headers and pass the other one on, so the client has forged one of them.
             (Some(one), Some(other)) if one != other => peer,
@@ -84,8 +84,15 @@ fn hops<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str>
     entries.map(|entry| str::from_utf8(entry).unwrap_or_default())
 }
 
-fn parameter_for(element: &str) -> Option<&str> {
-    element.split(';').filter_map(|pair| pair.trim().split_once('=')).find(|(name, _)| name.eq_ignore_ascii_case("for")).map(|pair| pair.1)
+/// The scheme that a client has used, according to the trusted proxy that has named it.
+pub(super) fn scheme_of(headers: &HeaderMap, client: IpAddr) -> Option<&str> {
+    let is_its = |element: &&str| parameter(element, "for").and_then(parse_hop) == Some(client);
+    let forwarded = || Some(parameter(hops(headers, header::FORWARDED.as_str()).find(is_its)?, "proto")?.trim_matches('"'));
+    headers.get(header::X_FORWARDED_PROTO).map(|scheme| scheme.to_str().unwrap_or_default()).or_else(forwarded)
+}
+
+fn parameter<'a>(element: &'a str, wanted: &str) -> Option<&'a str> {
+    element.split(';').filter_map(|pair| pair.trim().split_once('=')).find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|pair| pair.1)
 }
 
 /// Parses an address that may have quotation marks, brackets or a port.
@@ -106,6 +113,19 @@ mod tests {
         let request = TestRequest::get().peer_addr(SocketAddr::new(peer.parse().unwrap(), 1));
         let request = headers.iter().fold(request, |request, header| request.append_header(*header));
         proxies.client_of(request.to_http_request().head()).to_string()
+    }
+
+    #[test]
+    fn the_scheme_is_that_of_the_hop_which_names_the_client() {
+        for (header, expected) in [
+            (("x-forwarded-proto", "https"), Some("https")),
+            (("forwarded", "for=192.0.2.1;Proto=\"https\", for=10.0.0.1;proto=http"), Some("https")),
+            (("forwarded", "for=192.0.2.1;proto=https, for=192.0.2.1;proto=http"), Some("http")),
+            (("forwarded", "for=192.0.2.2;proto=https, for=192.0.2.1"), None),
+        ] {
+            let request = TestRequest::get().insert_header(header).to_http_request();
+            assert_eq!(scheme_of(request.headers(), [192, 0, 2, 1].into()), expected, "{header:?}");
+        }
     }
 
     #[test]
