@@ -1,5 +1,7 @@
 //! Makes redirects, and sets the headers that rules name.
 
+use std::collections::BTreeMap;
+
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -18,9 +20,9 @@ pub fn redirect(location: &str, status: u16) -> HttpResponse {
 }
 
 /// Applies `_headers`. The rules for caching and for the type are those of the file that is sent, so that a fallback
-/// page is never kept for a year in place of a missing script. The response of another server keeps its own.
+/// page is never kept for a year in place of a missing script. As at Netlify, a proxy rule's response gets none of them.
 pub fn apply_file_rules(answer: &mut HttpResponse, rules: &Rules, asked: &Asked<'_>, route: &Route) {
-    let mut headers = rules.headers.of(asked, asked.path);
+    let mut headers = if matches!(route, Route::Proxy(_)) { BTreeMap::new() } else { rules.headers.of(asked, asked.path) };
     let has_file = answer.status().is_success() || answer.status() == StatusCode::NOT_MODIFIED;
     if !(has_file && matches!(route, Route::File(_))) {
         headers.retain(|name, _| !OF_CONTENT.contains(name));
@@ -30,9 +32,6 @@ pub fn apply_file_rules(answer: &mut HttpResponse, rules: &Rules, asked: &Asked<
         for (name, values) in rules.headers.of(asked, file).into_iter().filter(|(name, _)| OF_CONTENT.contains(name)) {
             headers.entry(name).or_insert(values);
         }
-    }
-    if matches!(route, Route::Proxy(_)) {
-        headers.remove("vary");
     }
     if answer.status() == StatusCode::PARTIAL_CONTENT && !answer.headers().contains_key(header::CONTENT_RANGE) {
         // The type of several ranges has their boundary.

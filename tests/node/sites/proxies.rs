@@ -39,7 +39,7 @@ fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
     publish().expect(0);
     let answer = send("POST", &node.url("/api/a%2Fb?c"), &[("host", NAME)], Some(b"x"));
     assert_eq!(answer.text(), format!("POST {} /v1/a%2Fb?c", origin.url.trim_start_matches("http://")));
-    assert_eq!(["x-frame-options", "cache-control"].map(|name| answer.header(name)), ["DENY", "no-store"]);
+    assert_eq!(["x-frame-options", "cache-control"].map(|name| answer.header(name)), ["", "no-store"]);
 
     let shown = admin(&node, &["site", "show", "site"]).expect(0).text().to_owned();
     node.apply_site("site", &(shown + "[[rules]]\npath = '/v1/admin/*'\nallow = ['192.0.2.1']"));
