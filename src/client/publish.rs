@@ -1,10 +1,10 @@
 //! Publishes a folder as the new release of a site, and goes back to earlier ones (proposal 0050).
 //!
 //! ```no_run
-//! use gossip_cdn_client::publish::{Build, Publication};
+//! use gossip_cdn_client::publish::{Build, Dialect, Publication};
 //!
 //! # async fn example(client: gossip_cdn_client::Client) -> Result<(), gossip_cdn_client::Error> {
-//! let build = Build::read("dist".into()).await?;
+//! let build = Build::read("dist".into(), Dialect::Netlify).await?;
 //! let published = Publication::new(&client, "blog").publish(&build).await?;
 //! client.await_rollout("blog", &published.release, None).await?;
 //! # Ok(())
@@ -14,6 +14,7 @@
 //! The site must exist, and have an origin for each of the build's [proxy targets](Build::proxy_targets).
 
 mod build;
+mod cloudflare;
 mod netlify;
 mod release;
 
@@ -25,7 +26,7 @@ pub use gossip_cdn_schema::site::admin::RolloutResponse;
 use gossip_cdn_schema::site::{Series, SiteHead};
 use tokio::time::{Instant, sleep};
 
-pub use self::build::Build;
+pub use self::build::{Build, Dialect};
 #[doc(hidden)]
 pub use self::build::{is_hidden, is_hidden_name};
 use self::release::Source;

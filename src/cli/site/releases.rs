@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_client::publish::{Build, Publication, Published};
+use gossip_cdn_client::publish::{Build, Dialect, Publication, Published};
 use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::admin::RolloutResponse;
@@ -41,6 +41,10 @@ pub struct PublishArgs {
     /// Delete all earlier releases and previews, and the old files that open tabs may still ask for
     #[arg(long, conflicts_with = "preview")]
     forget: bool,
+    /// Read _redirects as Cloudflare Pages does, not as Netlify does: the default status is 302, and a rule applies even
+    /// if its path has a file
+    #[arg(long)]
+    cloudflare_pages: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -63,14 +67,14 @@ fn label(text: &str) -> Result<String, &'static str> {
 }
 
 pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome {
-    let PublishArgs { folder, site, preview, domain, remove_domain, forget, connection } = arguments;
+    let PublishArgs { folder, site, preview, domain, remove_domain, forget, cloudflare_pages, connection } = arguments;
     let preview = preview.as_deref();
     if let Some(plain) = domain.iter().find(|name| preview.is_some() && !name.starts_with("*.")) {
         return Err(CommandError::Usage(format!(
             "{plain} would show the live release, not the preview; with --preview, give a domain such as '*.preview.example.org'"
         )));
     }
-    let build = Build::read(folder).await?;
+    let build = Build::read(folder, if cloudflare_pages { Dialect::CloudflarePages } else { Dialect::Netlify }).await?;
     for warning in &build.warnings {
         screen.note(warning);
     }

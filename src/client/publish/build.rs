@@ -13,7 +13,7 @@ use gossip_cdn_schema::site::{Password, RULE_FILES, Remark, Rules};
 use tokio::task::spawn_blocking;
 use walkdir::WalkDir;
 
-use super::netlify;
+use super::{cloudflare, netlify};
 use crate::Error;
 use crate::client::printable;
 use crate::get::part::hash_of;
@@ -21,10 +21,20 @@ use crate::get::part::hash_of;
 /// The most wrong lines that an error names.
 const MAX_NAMED: usize = 20;
 
+/// The host for which a `_redirects` file was written. Both read the same lines, with different meanings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    /// The default status is 301, and a file wins over a rule that is not forced.
+    Netlify,
+    /// The default status is 302, and a rule wins over a file.
+    CloudflarePages,
+}
+
 /// A built site on the local disk, whose rules are valid.
 #[derive(Debug)]
 pub struct Build {
     pub(super) root: PathBuf,
+    dialect: Dialect,
     /// The hash of each file, by its path in the folder.
     pub(super) files: BTreeMap<String, ContentHash>,
     /// The texts of the rule files, without passwords, and with the rules of `netlify.toml` at their ends.
@@ -43,16 +53,16 @@ pub struct Build {
 impl Build {
     /// Reads a folder, with its `_redirects` and `_headers`, and the `netlify.toml` of its project. Fails if a file
     /// cannot be published, or if a rule cannot be honoured; the error then names each such line.
-    pub async fn read(root: PathBuf) -> Result<Self, Error> {
+    pub async fn read(root: PathBuf, dialect: Dialect) -> Result<Self, Error> {
         if !root.is_dir() {
             return Err(Error::Usage(format!("{} is not a folder; give the one that your build has written", root.display())));
         }
-        spawn_blocking(move || Self::scan(root)).await.map_err(|error| Error::Failed(error.to_string()))?
+        spawn_blocking(move || Self::scan(root, dialect)).await.map_err(|error| Error::Failed(error.to_string()))?
     }
 
-    fn scan(root: PathBuf) -> Result<Self, Error> {
+    fn scan(root: PathBuf, dialect: Dialect) -> Result<Self, Error> {
         let (files, rules, passwords, proxy_targets, hosts, warnings, errors) = Default::default();
-        let mut build = Self { root: root.clone(), files, rules, passwords, proxy_targets, hosts, warnings, errors };
+        let mut build = Self { root: root.clone(), dialect, files, rules, passwords, proxy_targets, hosts, warnings, errors };
         for entry in WalkDir::new(&root).into_iter().filter_entry(|entry| !is_hidden(entry)) {
             let entry = entry.map_err(|error| Error::Failed(format!("cannot read the folder: {error}")))?;
             if entry.depth() > 0 && !entry.file_type().is_dir() {
@@ -87,6 +97,9 @@ impl Build {
         match path {
             _ if !is_regular => return Err(refusal("it is not a regular file; replace a symbolic link with a copy")),
             _ if path == "readyz" || path.starts_with("-/assets/") => return Err(refusal("a node answers that path itself; rename it")),
+            _ if path == RULE_FILES[0] && self.dialect == Dialect::CloudflarePages => {
+                self.add_redirects(&cloudflare::redirects(&text()?), file, None);
+            }
             _ if path == RULE_FILES[0] => self.add_redirects(&text()?, file, None),
             _ if path == RULE_FILES[1] => self.add_headers(&text()?, file, None),
             _ if name == netlify::FILE => {}

@@ -112,6 +112,19 @@ fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
     }
 }
 
+/// The values are those of Netlify's and Cloudflare's pages on redirects.
+#[test]
+fn the_same_redirects_have_the_meaning_of_the_host_that_they_were_written_for() {
+    let redirects = "/old /new # moved\n/page /new 307\n/a.js /page.html 200\n/x/* /index.html\n/* /index.html 200";
+    let files = [("index.html", "shell"), ("page.html", "page"), ("a.js", "a"), ("b.js", "b"), ("_redirects", redirects)];
+    let (node, folder) = (Node::locked(), Folder::with(&files));
+    for (flags, statuses, script) in [(&[][..], [301, 200, 301], "a"), (&["--cloudflare-pages"], [302, 307, 200], "page")] {
+        folder.publish(&node, flags).expect(0);
+        assert_eq!(["/old", "/page", "/x/y"].map(|path| visit(&node, path).status), statuses, "{flags:?}");
+        assert_eq!(["/a.js", "/b.js", "/deep/link"].map(|path| visit(&node, path).text()), [script, "b", "shell"], "{flags:?}");
+    }
+}
+
 #[test]
 fn the_rules_in_netlify_toml_come_after_those_in_the_folder_and_a_wrong_one_is_named() {
     let node = Node::locked();

@@ -1,0 +1,23 @@
+//! Turns the `_redirects` of a Cloudflare Pages project into Netlify's format, which has the same shape.
+//!
+//! There the default status is 302, and a rule applies even if its path has a file. But Pages ignores a rule from a folder
+//! to an index page as a loop. If that is a rewrite, it stays as the fallback of a single-page application.
+
+/// The same rules for a node. Every line keeps its number, and one of another shape stays as it is.
+pub(super) fn redirects(text: &str) -> String {
+    Vec::from_iter(text.lines().map(line)).join("\n")
+}
+
+fn line(text: &str) -> String {
+    let (from, to, status) = match Vec::from_iter(text.split_whitespace().take_while(|word| !word.starts_with('#')))[..] {
+        [from, to] => (from, to, "302"),
+        [from, to, status @ ("200" | "301" | "302" | "303" | "307" | "308")] => (from, to, status),
+        _ => return text.to_owned(),
+    };
+    let is_index = to.starts_with('/') && (to.ends_with("/index.html") || to.ends_with("/index"));
+    match (is_index && from.trim_end_matches('*').ends_with('/'), status) {
+        (false, _) => format!("{from} {to} {status}!"),
+        (true, "200") => text.to_owned(),
+        (true, _) => String::new(),
+    }
+}
