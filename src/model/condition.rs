@@ -44,6 +44,16 @@ impl fmt::Display for Change {
     }
 }
 
+/// The version whose bytes a copy takes over. While that version is live, it keeps them where they are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CopySource {
+    /// Its GUID.
+    pub blob: BlobId,
+    /// Its name.
+    pub version: VersionId,
+}
+
 /// An entity tag in a precondition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -124,6 +134,8 @@ pub enum Rejection {
     MetadataTooLarge,
     /// The coordinator belongs to a guest, which cannot sign the versions that it would have to derive from the request.
     GuestCoordinates,
+    /// The [`CopySource`] is no longer live, or one of the two buckets is not strong.
+    SourceGone,
 }
 
 impl Payload {

@@ -178,6 +178,20 @@ bugs! {
     VersionNotArchived = "version-not-archived",
     /// A store releases the bytes of a replaced version before it has the archived record.
     ArchiveNotAwaited = "archive-not-awaited",
+    /// A node collects a payload that has lost its claim, even if its records are not those of one slot.
+    CollectedUnsettled = "collected-unsettled",
+    /// The same for a payload that has lost its pin.
+    UnpinnedUnsettled = "unpinned-unsettled",
+    /// The same for a payload whose record changes twice in one commit.
+    FirstRemovalMissed = "first-removal-missed",
+    /// A node stays settled although gossip brings it an ordered version.
+    StaysSettled = "stays-settled",
+    /// A node calls payloads garbage without passing a barrier first.
+    GarbageWithoutBarrier = "garbage-without-barrier",
+    /// A copy succeeds although its source is no longer live.
+    SourceUnchecked = "source-unchecked",
+    /// A recovery keeps an accepted version only if its bytes are pinned.
+    CopyNotRecovered = "copy-not-recovered",
     /// A write supersedes the losers of its key, without archiving them.
     LoserSuperseded = "loser-superseded",
     /// The locks of a loser do not count.

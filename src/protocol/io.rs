@@ -214,6 +214,16 @@ pub enum FetchError {
     Local,
 }
 
+/// How far a count of copies goes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Counting {
+    /// It waits for every member that was asked.
+    #[default]
+    All,
+    /// It asks only the nodes that could hold a pin, and ends as soon as every payload has two copies.
+    UntilSecondCopy,
+}
+
 /// The commands of clients.
 #[derive(Debug, Clone)]
 pub enum Command {
@@ -233,7 +243,7 @@ pub enum Command {
     /// List the nodes that hold the winner's payload durably.
     Holders(BlobId),
     /// Count the kept copies of at most [`crate::wire::MAX_COUNTED`] payloads.
-    Count(Vec<Missing>),
+    Count(Vec<Missing>, Counting),
     /// Change the settings of the network, or drain this node.
     Layout(LayoutChange),
     /// Contact the node at that address.

@@ -678,7 +678,7 @@ fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out:
         Command::Replicate(..) => Reply::Replicated(None),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
         Command::Holders(_) => Reply::Holders(None),
-        Command::Count(_) => Reply::Count(None),
+        Command::Count(..) => Reply::Count(None),
         Command::Layout(_) => Reply::Layout(Err(LayoutError::Stopped)),
         Command::Ledger(_) => Reply::Ledger(Err(LedgerError::Store(error.clone()))),
         Command::Introduce(_) | Command::Meet(_) => Reply::Introduce(Err(CallError::Refused(error.to_string()))),

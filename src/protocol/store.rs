@@ -86,6 +86,9 @@ pub trait Store {
     /// At most `limit` missing payloads whose kept copy was damaged.
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
+    /// At most `limit` payloads whose collection is deferred, after `after` in the order of hashes.
+    fn deferred(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
+
     /// Whether the store waits for a payload: its copy was damaged, a part of it has come, or the bytes of a covered
     /// version stay until it comes.
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError>;

@@ -53,8 +53,8 @@ pub use records::{
 use serde::{Deserialize, Serialize};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
 pub use writes::{
-    Freeze, Frozen, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest, PinState, Submission,
-    Submitted, WantedPin, WriteRequest,
+    Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest, PinState,
+    Submission, Submitted, WantedPin, WriteRequest,
 };
 
 use crate::model::horizon::{BeyondHorizon, Horizon};

@@ -18,12 +18,14 @@
 //! | `queue` | holds the requests, and forwards them to the coordinator |
 //! | `judge` | turns requests into the outcomes of one slot |
 //! | `barrier` | makes a read wait for all writes that were acknowledged before it |
+//! | `collection` | keeps bytes that a version which is not here yet may have taken over |
 //!
 //! 1. A write is acknowledged only when a majority has its version, and two disks have its bytes.
 //! 2. A request takes effect at most once, however often it is repeated.
 //! 3. A write that fails has changed nothing, unless the error is [`crate::io::WriteError::Undecided`].
 
 mod barrier;
+mod collection;
 pub mod consistency;
 mod judge;
 mod pins;
@@ -37,11 +39,12 @@ use std::time::Duration;
 use rand::rngs::ChaCha8Rng;
 
 use self::barrier::Barriers;
+use self::collection::{Collection, Transition};
 use self::pins::Pins;
 use self::queue::Queue;
 use self::requester::Requester;
 use crate::calls::{ClientCall, PeerCall, PersistId, Target, TransferId};
-use crate::io::{Barrier, Counters, FetchError, Outbox, Output, Unavailable, Write, WriteError, Written};
+use crate::io::{Barrier, Counters, FetchError, Outbox, Output, Persist, Unavailable, Write, WriteError, Written};
 use crate::log::outcome::{Outcomes, Pin, PinChange, RequestId};
 use crate::log::replica::Replica;
 use crate::membership::Membership;
@@ -57,7 +60,7 @@ use crate::placement::transfer::Transfers;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::records::Records;
-use crate::wire::{Answer, PinRequest, Request, Submission, Submitted};
+use crate::wire::{Answer, Garbage, PinRequest, Request, Submission, Submitted};
 
 /// The state machines of ordered writes and read barriers.
 #[derive(Debug)]
@@ -66,6 +69,7 @@ pub(crate) struct Writes {
     pins: Pins,
     queue: Queue,
     barriers: Barriers,
+    collection: Collection,
     /// The voters whose last vote said that their disk is at its reserve.
     full_voters: BTreeSet<NodeId>,
 }
@@ -95,6 +99,8 @@ pub(crate) enum Effect {
     Answer(PeerCall, Answer),
     /// Fetch decided slots from that node.
     FetchSlots(NodeId),
+    /// End the deferrals of these payloads, and report the persist with [`Writes::on_collecting`].
+    Collect(Vec<ContentHash>),
     /// A client's write is durable here. Answer when it has so many copies, or after the timeout.
     Written(ClientCall, Written, usize, Duration),
     Output(Output),
@@ -108,6 +114,7 @@ pub(crate) enum WritePurpose {
     Submit,
     /// For the round with that number. The call was made then.
     Barrier(u64, Instant),
+    Garbage,
 }
 
 impl<S: Store> Context<'_, S> {
@@ -170,12 +177,15 @@ pub(crate) fn may_write(member: &Member, blob: BlobId) -> bool {
 impl Writes {
     /// Begins with the pins that the disk has.
     pub(crate) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
-        let (requester, queue, barriers) = Default::default();
-        Self { requester, pins: Pins::new(pins, me, now), queue, barriers, full_voters: BTreeSet::new() }
+        let (requester, queue, barriers, collection) = Default::default();
+        Self { requester, pins: Pins::new(pins, me, now), queue, barriers, collection, full_voters: BTreeSet::new() }
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        [self.requester.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline()].into_iter().flatten().min()
+        [self.requester.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline(), self.collection.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Whether a client waits that needs a log.
@@ -188,6 +198,9 @@ impl Writes {
         self.pins.advance(cx, &mut self.queue)?;
         self.requester.advance(cx, &mut self.pins, &mut self.queue)?;
         self.barriers.advance(cx, &mut self.queue);
+        if self.collection.advance(cx, &self.barriers)? {
+            self.barriers.on_own_read(cx, &mut self.queue);
+        }
         self.queue.expire(cx);
         Ok(())
     }
@@ -231,6 +244,9 @@ impl Writes {
                     cx.now.instant,
                 );
             }
+            WritePurpose::Garbage => {
+                self.collection.on_answer(cx, if let Some(Answer::Garbage(garbage)) = answer { Some(garbage) } else { None });
+            }
             WritePurpose::Barrier(round, asked) => {
                 let vote = if let Some(Answer::Barrier(answer)) = answer { answer.slot } else { None };
                 self.barriers.on_answer(round, (peer, asked), vote, cx.now.instant);
@@ -243,6 +259,7 @@ impl Writes {
         self.queue = Queue::default();
         self.requester.on_joined(now);
         self.barriers.begin_again();
+        self.collection.on_joined(&self.barriers);
     }
 
     /// Answers everybody who waits. A client whose write cannot have taken effect gets that error.
@@ -251,6 +268,7 @@ impl Writes {
         self.requester.stop(error, out);
         self.barriers.stop(out);
         self.pins.stop(out);
+        self.collection.stop(out);
     }
 }
 
@@ -275,8 +293,8 @@ impl Writes {
         self.requester.has_clients()
     }
 
-    pub(crate) fn is_listing(&self, now: Instant) -> bool {
-        self.barriers.is_listing(now)
+    pub(crate) fn needs_order(&self, now: Instant) -> bool {
+        self.barriers.needs_order(now)
     }
 
     pub(crate) fn request_of(&self, call: ClientCall) -> Option<RequestId> {
@@ -342,6 +360,7 @@ impl Writes {
 
     pub(crate) fn on_persisted(&mut self, persist: PersistId) {
         self.pins.on_persisted(persist);
+        self.collection.on_persisted(persist);
     }
 
     pub(crate) fn pin_count(&self) -> usize {
@@ -350,5 +369,39 @@ impl Writes {
 
     pub(crate) fn pinned(&self) -> BTreeSet<ContentHash> {
         self.pins.hashes()
+    }
+}
+
+/// The collection of payloads.
+impl Writes {
+    /// A record changes by gossip or by a plain write. Call this before [`Self::on_record_changed`].
+    pub(crate) fn on_change_outside_log(&mut self, records: &Records<impl Store>, transition: Transition<'_>) {
+        self.collection.on_change_outside_log(records, &self.barriers, transition);
+    }
+
+    /// A record changes in that persist, which gets the deferrals that follow from it.
+    pub(crate) fn on_record_changed(&mut self, log: &Replica, transition: Transition<'_>, persist: &mut Persist) {
+        if !self.collection.is_settled(log, &self.barriers) {
+            self.collection.defer_removed(transition, persist);
+        }
+    }
+
+    /// The same for the end of a pin of a request for that blob.
+    pub(crate) fn on_unpinned(
+        &mut self,
+        log: &Replica,
+        records: &Records<impl Store>,
+        pin: (BlobId, ContentHash),
+        persist: &mut Persist,
+    ) -> Result<(), StoreError> {
+        if self.collection.is_settled(log, &self.barriers) { Ok(()) } else { self.collection.defer_unpinned(records, pin, persist) }
+    }
+
+    pub(crate) fn on_collecting(&mut self, persist: PersistId) {
+        self.collection.on_saving(persist);
+    }
+
+    pub(crate) fn on_garbage(&mut self, cx: &mut Context<'_, impl Store>, from: NodeId, call: PeerCall, asked: Garbage) {
+        self.collection.on_question(cx, &self.barriers, (from, call), asked);
     }
 }

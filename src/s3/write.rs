@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
@@ -15,7 +16,7 @@ use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::Action;
 use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_service::auth::{Principal, Resource};
-use gossip_cdn_service::blobs::Arrived;
+use gossip_cdn_service::blobs::{Arrived, WriteOptions};
 use gossip_cdn_service::buckets::{Bucket, RequiredBucket};
 use gossip_cdn_service::{Error, media, objects};
 use gossip_cdn_store::{Digests, Stored};
@@ -104,12 +105,24 @@ pub(super) async fn put(
 }
 
 /// Writes the version of an object whose payload is here.
-pub(super) async fn publish(call: &Call, (object, media_type): (Object, String), stored: Stored) -> Result<(), ApiError> {
-    let options = write_options(call, condition(call)?);
+pub(super) async fn publish(call: &Call, described: (Object, String), stored: Stored) -> Result<(), ApiError> {
+    acknowledge(call, write_version(call, described, stored, write_options(call, condition(call)?)).await)
+}
+
+/// Writes the version of an object. Pass the result to [`acknowledge`].
+pub(super) async fn write_version(
+    call: &Call,
+    (object, media_type): (Object, String),
+    stored: Stored,
+    options: WriteOptions,
+) -> Result<Written, Error> {
     let is_implicit = call.service.settings.buckets.contains(&object.bucket);
     let bucket = if is_implicit { RequiredBucket::CreatedBy(Principal::Admin) } else { RequiredBucket::Existing };
-    let arrived = Arrived::of_object(stored, media_type, object, call.principal());
-    let written = call.service.buckets.put(arrived, options, bucket).await;
+    call.service.buckets.put(Arrived::of_object(stored, media_type, object, call.principal()), options, bucket).await
+}
+
+/// Puts the result of a write into the response.
+pub(super) fn acknowledge(call: &Call, written: Result<Written, Error>) -> Result<(), ApiError> {
     let written = written.map_err(|error| unwritten(call, error))?;
     call.copies.set(Some(written.copies));
     let Some(payload) = &written.payload else { return Ok(()) };

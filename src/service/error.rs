@@ -47,6 +47,8 @@ pub enum Error {
     UnknownKey,
     /// That version was overwritten or never existed.
     UnknownVersion,
+    /// The version whose bytes a copy was to take over is gone, so the copy has to bring them itself.
+    SourceGone,
     /// The key has no multipart upload with that id.
     UnknownUpload,
     /// Something else does not exist. Has the code of the error, and a sentence.
@@ -210,6 +212,7 @@ impl Error {
             Self::UnknownPath => (K::NotFound, "not-found", "There is nothing at this path.".into()),
             Self::UnknownBucket => (K::UnknownBucket, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into()),
             Self::UnknownKey => (K::NotFound, "unknown-key", "This bucket has no file or folder of that name.".into()),
+            Self::SourceGone => (K::Conflict, "source-gone", "The source of the copy was replaced meanwhile; try again.".into()),
             Self::UnknownVersion => (K::NotFound, "unknown-version", "That version was replaced, is a deletion marker, or never existed; /blobs/{id}/versions lists the current versions.".into()),
             Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "No multipart upload with that id exists for \
              this key. It may have been completed or aborted, have expired after a week of inactivity, or have ended with its bucket or its node.".into()),
@@ -429,6 +432,7 @@ impl From<Rejection> for Error {
             Rejection::Unknown => Self::UnknownBlob,
             Rejection::Deleted(version) => Self::Deleted(version),
             Rejection::NoSuchVersion => Self::UnknownVersion,
+            Rejection::SourceGone => Self::SourceGone,
             Rejection::Exists => Denial::Exists.into(),
             Rejection::NoBucket => Self::UnknownBucket,
             Rejection::BucketNotEmpty => Self::BucketNotEmpty,

@@ -135,6 +135,14 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| self.shared.view()?.range(tables::DAMAGED, ..)?.take(limit).map(|row| Ok(ContentHash(*row?.0.value()))).collect())
     }
 
+    fn deferred(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+        let start = after.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
+        reading(|| {
+            let view = self.shared.view()?;
+            view.range(tables::DEFERRED, (start, Bound::Unbounded))?.take(limit).map(|row| Ok(ContentHash(*row?.0.value()))).collect()
+        })
+    }
+
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.shared.arrivals.has_begun(hash) || reading(|| self.shared.view()?.awaits(hash))?)
     }

@@ -164,6 +164,8 @@ tables! {
     35 SCHEDULE: &[u8] => (), "schedule_v1";
     /// The disk and the serial of each payload file: see [`super::disks::Location`].
     36 LOCATIONS: &[u8; 32] => (u64, u64), "locations_v1";
+    /// Payloads whose collection is deferred.
+    37 DEFERRED: &[u8; 32] => (), "deferred_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

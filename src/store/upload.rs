@@ -86,9 +86,14 @@ impl Store {
 
     /// Takes a payload that is here in place of an upload of the same bytes; `None` if it is not here. Blocks.
     pub fn reuse(&self, payload: &Payload) -> Result<Option<Stored>, StoreError> {
-        let (&Payload { hash, sha256, size, .. }, generation) = (payload, self.generation());
-        let pin = self.pin(hash);
-        Ok(self.payload(hash)?.filter(|here| here.size() == size).map(|_| Stored { hash, sha256, size, generation, pin }))
+        let stored = self.refer_to(payload);
+        self.shared.pins.wait_until_spared(payload.hash);
+        Ok(self.payload(payload.hash)?.filter(|here| here.size() == payload.size).map(|_| stored))
+    }
+
+    /// Describes a payload that need not be here, for a copy that takes over the bytes of its source.
+    pub fn refer_to(&self, &Payload { hash, sha256, size, .. }: &Payload) -> Stored {
+        Stored { hash, sha256, size, generation: self.generation(), pin: Pin::new(&self.shared, hash) }
     }
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.

@@ -32,25 +32,41 @@ class Copies(WithBucket):
         self.a.s3.delete_object(**self.at)
         self.assertTrue(self.read("same") == self.read("new") == LARGE)
 
-    def test_a_rename_at_a_node_without_the_bytes_moves_none_and_survives_the_loss_of_a_holder(self):
+    def upload_to_two_of_three(self, consistency):
+        """Starts three nodes, and returns them. The last one has so little space that it keeps nothing."""
         first = Node("--space", "1TiB")
         nodes = [first, *(Node("--join", first.ask("POST", "/invitations")["invitation"], "--space", space) for space in ("1TiB", "64MiB"))]
         wait_until("all nodes vote", lambda: len(first.status()["epoch"]["voters"]) == 3)
         first.ask("POST", "/-/placement?copies=2")
         knows_layout = lambda shown: (len(shown["nodes"]), shown["copies"]) == (3, "2")
         wait_until("all nodes know the layout", lambda: all(knows_layout(node.ask("GET", "/-/placement")) for node in nodes))
-        self.b = lacking = nodes[2]
+        self.b = nodes[2]
         first.s3.create_bucket(Bucket=self.bucket)
+        first.ask("PATCH", f"/-/buckets/{self.bucket}?consistency={consistency}")
         self.upload_in_parts(first)
-        lacking.s3.copy_object(Bucket=self.bucket, Key="renamed", CopySource=self.at)
-        self.refused("PreconditionFailed", lacking.s3.copy_object, Bucket=self.bucket, Key="renamed", CopySource=self.at, IfNoneMatch="*")
-        limited = client(lacking.url, *lacking.issue(f"read,write:{self.bucket}", bytes=MIB))
-        self.refused("QuotaExceeded", limited.copy_object, Bucket=self.bucket, Key="other", CopySource=self.at)
-        self.assertEqual(moved(lacking), 0)
+        return nodes
 
-        # The other nodes do not know this key, so the node makes the copy itself.
-        client(lacking.url, *lacking.admin_key()).copy_object(Bucket=self.bucket, Key="own", CopySource=self.at)
-        for key in "key", "own":
-            lacking.s3.delete_object(Bucket=self.bucket, Key=key)
+    def test_a_rename_at_a_node_without_the_bytes_moves_none_and_survives_the_loss_of_a_holder(self):
+        for consistency in "strong", "eventual":
+            with self.subTest(consistency):
+                first, _, lacking = self.upload_to_two_of_three(consistency)
+                copy = {"Bucket": self.bucket, "CopySource": self.at}
+                lacking.s3.copy_object(**copy, Key="renamed")
+                self.refused("PreconditionFailed", lacking.s3.copy_object, **copy, Key="renamed", IfNoneMatch="*")
+                limited = client(lacking.url, *lacking.issue(f"read,write:{self.bucket}", bytes=MIB))
+                self.refused("QuotaExceeded", limited.copy_object, **copy, Key="other")
+                self.assertEqual(moved(lacking), 0)
+
+                # The other nodes do not know this key, so the node makes the copy itself.
+                client(lacking.url, *lacking.admin_key()).copy_object(**copy, Key="own")
+                self.assertEqual(moved(lacking) == 0, consistency == "strong")
+                for key in "key", "own":
+                    lacking.s3.delete_object(Bucket=self.bucket, Key=key)
+                first.kill()
+                self.assertTrue(self.read("renamed") == LARGE)
+
+    def test_a_copy_of_bytes_that_only_one_live_node_has_makes_a_second_copy(self):
+        first, _, lacking = self.upload_to_two_of_three("strong")
         first.kill()
-        self.assertTrue(self.read("renamed") == LARGE)
+        lacking.s3.copy_object(Bucket=self.bucket, Key="copy", CopySource=self.at)
+        self.assertGreaterEqual(moved(lacking), len(LARGE))

@@ -11,6 +11,7 @@
 //! 4. A cached copy becomes kept in the commit that stores a new version with that payload ([`newly_kept`]), or the pin
 //!    of an undecided write.
 //! 5. Only [`KeepingChange::HandOff`] turns a claimed copy into cache ([`References::allow_handoff`]).
+//! 6. A payload whose collection is **deferred** stays as if it were pinned ([`KeepingChange::Defer`]).
 
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +55,11 @@ pub enum KeepingChange {
     /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of the versions that
     /// it covers go.
     Waive,
+    /// The payload loses a claim or a pin in this commit, but a version that has yet to arrive may have taken it over.
+    /// If it is here, it is neither collected nor handed off until [`Self::Collect`].
+    Defer,
+    /// Ends the deferral. The payload is collected unless something else refers to it.
+    Collect,
 }
 
 /// The space of a store.
@@ -74,6 +80,8 @@ pub struct References {
     pub is_claimed: bool,
     /// An undecided write has pinned it.
     pub is_pinned: bool,
+    /// Its collection is deferred.
+    pub is_deferred: bool,
     /// An upload or a transfer uses it. A restart ends this.
     pub is_in_use: bool,
 }
@@ -81,7 +89,7 @@ pub struct References {
 impl References {
     /// Whether any reference survives a restart.
     pub fn are_durable(self) -> bool {
-        self.is_claimed || self.is_pinned
+        self.is_claimed || self.is_pinned || self.is_deferred
     }
 
     /// Whether the payload may be deleted.
@@ -92,7 +100,7 @@ impl References {
     /// Whether a kept copy may become cache. The keepers have `confirmed` their copies for those names, and the
     /// payload has the `current` ones here.
     pub fn allow_handoff(self, confirmed: Names, current: Option<Names>) -> bool {
-        !self.is_pinned && !self.is_in_use && current == Some(confirmed)
+        !self.is_pinned && !self.is_deferred && !self.is_in_use && current == Some(confirmed)
     }
 }
 
@@ -243,6 +251,7 @@ mod tests {
         assert!(claimed.allow_handoff(names(1), Some(names(1))));
         assert!(!claimed.allow_handoff(names(1), Some(names(2))));
         assert!(!References { is_pinned: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
+        assert!(!References { is_deferred: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
         assert!(!References { is_in_use: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::condition::{Change, Condition, Rejection};
+use crate::model::condition::{Change, Condition, CopySource, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::layout::NoPlace;
@@ -17,6 +17,8 @@ pub struct Write {
     pub blob: Option<BlobId>,
     /// The change to the blob.
     pub change: Change,
+    /// For a copy between strong buckets, the version that has the bytes. They need not be here then, and get no pin.
+    pub source: Option<Box<CopySource>>,
     /// The preconditions.
     pub condition: Condition,
     /// The client's name for an ordered write. All attempts with the same name, blob and bytes get one answer at any
@@ -33,7 +35,7 @@ pub struct Write {
 impl Write {
     /// A write without a condition or a name, which waits for no more copies than its bucket demands.
     pub fn new(blob: Option<BlobId>, change: Change) -> Self {
-        Self { blob, change, condition: Condition::default(), name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
+        Self { blob, change, source: None, condition: Condition::default(), name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
     }
 
     /// The name of the blob's bucket, if the write tells it.

@@ -29,7 +29,7 @@ pub(crate) const REFUSAL_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The price of answering a request.
 pub(crate) fn of_request(request: &Request) -> Duration {
-    let scans = [Kind::Keeps, Kind::Handoff, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
+    let scans = [Kind::Keeps, Kind::Handoff, Kind::Garbage, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
         || matches!(request, Request::Log(call) if matches!(call.ask, Ask::UpdateMe(_)));
     // A callback costs a handshake.
     if scans || request.kind() == Kind::Callback { Duration::from_millis(20) } else { Duration::from_micros(200) }

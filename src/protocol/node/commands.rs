@@ -9,6 +9,7 @@ use crate::model::condition::{Change, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;
+use crate::model::layout::{Contribution, NoPlace};
 use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::model::version::Version;
@@ -20,9 +21,7 @@ impl<S: Store> Node<S> {
     pub(super) fn on_command(&mut self, now: Now, call: ClientCall, command: Command, out: &mut Outbox) -> Result<(), StoreError> {
         match command {
             Command::Write(mut write) => {
-                if let Change::Put(payload) = &write.change
-                    && let Some(why) = self.lack_of_place(payload.size)
-                {
+                if let Some(why) = self.lack_of_place_for(&write) {
                     out.push(Output::Reply(call, Reply::Write(Err(WriteError::NoPlace(why)))));
                     return Ok(());
                 }
@@ -41,8 +40,10 @@ impl<S: Store> Node<S> {
             }
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
-            Command::Count(_) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
-            Command::Count(payloads) => self.with_placement(now, out, |placement, cx| placement.begin_count(cx, Some(call), payloads)),
+            Command::Count(..) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
+            Command::Count(payloads, counting) => {
+                self.with_placement(now, out, |placement, cx| placement.begin_count(cx, Some(call), payloads, counting))
+            }
             Command::Layout(change) => self.with_placement(now, out, |placement, cx| placement.on_layout_change(cx, call, change)),
             Command::Introduce(address) => self.on_introduce(call, address, out),
             Command::Meet(claim) => self.on_meet(now, call, *claim, out),
@@ -55,6 +56,15 @@ impl<S: Store> Node<S> {
             Command::Leave => self.on_leave(call, out),
         }
         Ok(())
+    }
+
+    /// A copy that takes over its bytes needs no room, but it counts for a guest's share.
+    fn lack_of_place_for(&self, write: &Write) -> Option<NoPlace> {
+        let Change::Put(payload) = &write.change else { return None };
+        if write.source.is_none() {
+            return self.lack_of_place(payload.size);
+        }
+        self.contribution(self.membership.me().owner(), payload.size).filter(Contribution::is_overdrawn).map(NoPlace::BeyondShare)
     }
 
     /// Makes a new version and asks for it to be persisted; the client gets its reply when the version is durable. The
@@ -72,6 +82,9 @@ impl<S: Store> Node<S> {
             && let Some(bucket) = self.ordering_of(blob, &write)?
         {
             return self.with_writes(now, out, |writes, cx| writes.on_write(cx, call, (blob, bucket), write));
+        }
+        if write.source.is_some() {
+            return Ok(Err(Rejection::SourceGone.into()));
         }
         let key = self.records.key(blob);
         let before = self.records.record(key)?;
@@ -130,17 +143,19 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Changes records in the overlay and asks for them to be persisted together.
+    /// Changes records outside the log, in the overlay, and asks for them to be persisted together.
     pub(super) fn persist_records(&mut self, changes: Vec<(RecordKey, Record, Record)>, own: bool, mut after: After, out: &mut Outbox) {
         let persist_id = PersistId(self.ids.next());
-        let mut records = Vec::with_capacity(changes.len());
+        let mut persist = Persist { id: persist_id, records: Vec::with_capacity(changes.len()), ..Persist::default() };
         for (key, before, record) in changes {
+            self.writes.on_change_outside_log(&self.records, (key.blob, &before, &record));
+            self.writes.on_record_changed(&self.log, (key.blob, &before, &record), &mut persist);
             let state = self.records.put(key, &before, record.clone(), persist_id, own);
             after.keys.push(key);
-            records.push(RecordChange { key, record, state });
+            persist.records.push(RecordChange { key, record, state });
         }
         self.after.insert(persist_id, after);
-        out.push(Output::Persist(Persist { id: persist_id, records, ..Persist::default() }));
+        out.push(Output::Persist(persist));
     }
 
     fn new_blob_id(&mut self) -> BlobId {

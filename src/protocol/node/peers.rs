@@ -59,7 +59,7 @@ impl<S: Store> Node<S> {
                 self.on_show(now, from, call, show, out)?;
                 return Ok(None);
             }
-            Request::Handoff(_) if self.leaving => return Ok(Some(Err(BUSY))),
+            Request::Handoff(_) | Request::Garbage(_) if self.leaving => return Ok(Some(Err(BUSY))),
             Request::Handoff(asked) => {
                 return self.with_placement(now, out, |placement, cx| placement.on_handoff(cx, from, call, asked)).map(|()| None);
             }
@@ -77,6 +77,10 @@ impl<S: Store> Node<S> {
             Request::Pin(asked) => return Ok(self.on_pin(now, from, call, asked, out)?.map(Err)),
             Request::Submit(submission) => Answer::Submitted(self.on_submission(now, from, submission, out)),
             Request::Barrier(asked) => Answer::Barrier(self.on_last_vote(asked)),
+            Request::Garbage(asked) => {
+                self.with_writes(now, out, |writes, cx| writes.on_garbage(cx, from, call, asked));
+                return Ok(None);
+            }
             Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => return Ok(Some(Err(BUSY))),
             Request::Freeze(freeze) => Answer::Frozen(Box::new(self.on_freeze(now, freeze, out)?)),
             Request::Sketches(sketches) => Answer::Sketches(sketches_of(&sketches, &self.records)?),
@@ -152,6 +156,7 @@ impl<S: Store> Node<S> {
             | Request::Pin(_)
             | Request::Submit(_)
             | Request::Barrier(_)
+            | Request::Garbage(_)
             | Request::Freeze(_)
             | Request::Log(_) => Ok(()),
         }

@@ -4,7 +4,8 @@
 //! accepted. It copies their records. Then it founds the next timeline, which the others adopt when they meet it.
 //!
 //! 1. A slot that no survivor has applied may have been acknowledged by a lost node. So the node merges the accepted
-//!    versions of such slots, from the batch with the greatest ballot, if a survivor has their bytes.
+//!    versions of such slots, from the batch with the greatest ballot, if a survivor keeps their bytes for a pin or
+//!    names them in a record.
 //! 2. No node recovers by itself, because the lost majority may only be cut off. The one exception is a node that has
 //!    no vote and knows no other node, such as a single node that was restored from a backup. It founds an unrelated
 //!    log, which no other node will follow.
@@ -28,7 +29,8 @@ use crate::node::{Acceptance, MAX_RECONCILED_AT_ONCE, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::catch_up::{CatchUp, Progress};
-use crate::wire::{Answer, Envelope, Freeze, Frozen, MAX_RECORDS, RecordEntry, Request};
+use crate::sync::records::Records;
+use crate::wire::{Answer, Envelope, Freeze, Frozen, MAX_PINS, MAX_RECORDS, RecordEntry, Request};
 
 /// How long a node does not vote after it was told of a recovery. A guess: longer than copying the records takes.
 const FREEZE: Duration = Duration::from_secs(300);
@@ -232,6 +234,7 @@ impl<S: Store> Node<S> {
         for hash in self.writes.pinned() {
             pinned.extend(self.records.holds(hash)?.then_some(hash));
         }
+        pinned.extend(self.records.store().deferred(None, (2 * MAX_PINS).saturating_sub(pinned.len()))?);
         let (founding, decided, accepted) = (self.log.founding(), self.log.decided(), self.log.accepted_batches().clone());
         Ok(Frozen { founding, decided, accepted, pinned, votes: self.votes })
     }
@@ -269,7 +272,8 @@ impl<S: Store> Node<S> {
         let voters: Vec<NodeId> = survivors.iter().filter(|(_, frozen)| frozen.votes).map(|(id, _)| *id).collect();
         survivors.insert(self.id(), own);
         let timeline = survivors.values().filter_map(|frozen| Some(frozen.founding?.timeline().saturating_add(1))).max();
-        self.merge_records(now, self.id(), undecided_versions(&survivors), Via::CatchUp, out)?;
+        let undecided = undecided_versions(&survivors, &self.records)?;
+        self.merge_records(now, self.id(), undecided, Via::CatchUp, out)?;
         self.with_log(now, out, |replica, world, out| replica.found_again(world, ancestor.zip(timeline), &voters, out));
         Ok(())
     }
@@ -285,7 +289,8 @@ impl<S: Store> Node<S> {
 }
 
 /// The versions that the survivors have accepted for slots that none of them has applied, if one has the bytes.
-fn undecided_versions(survivors: &BTreeMap<NodeId, Frozen>) -> Vec<RecordEntry> {
+/// `known` has the records of all survivors.
+fn undecided_versions(survivors: &BTreeMap<NodeId, Frozen>, known: &Records<impl Store>) -> Result<Vec<RecordEntry>, StoreError> {
     let mut batches: BTreeMap<(uuid::Uuid, u64), &Accepted> = BTreeMap::new();
     for frozen in survivors.values() {
         let Some(founding) = frozen.founding else { continue };
@@ -298,10 +303,14 @@ fn undecided_versions(survivors: &BTreeMap<NodeId, Frozen>) -> Vec<RecordEntry> 
     let pinned: BTreeSet<_> = survivors.values().flat_map(|frozen| &frozen.pinned).collect();
     let mut records: BTreeMap<BlobId, Record> = BTreeMap::new();
     for (outcome, version) in batches.values().filter_map(|accepted| accepted.batch.outcomes()).flat_map(|outcomes| outcomes.versions()) {
-        // An archived version takes over bytes that its key has held.
-        if version.content.is_archived() || version.content.payload().is_none_or(|payload| pinned.contains(&payload.hash)) {
+        let has_bytes = match version.content.payload().filter(|payload| !pinned.contains(&payload.hash)) {
+            // An archived version takes over bytes that its key has held. So does a copy, a restore or an annotation.
+            Some(payload) => version.content.is_archived() || known.is_named(payload.hash)? && !is_planted(Bug::CopyNotRecovered),
+            None => true,
+        };
+        if has_bytes {
             records.entry(outcome.request.blob).or_default().insert(version.clone());
         }
     }
-    records.into_iter().map(|(id, versions)| RecordEntry { id, versions }).collect()
+    Ok(records.into_iter().map(|(id, versions)| RecordEntry { id, versions }).collect())
 }

@@ -202,8 +202,8 @@ impl<S: Store> Node<S> {
             if via == Via::CatchUp { self.records.store().has_room_for_log() } else { self.records.has_room_on_disk(entries.len()) };
         let (room, has_room, log) = (self.records.room(), has_room && !is_behind, self.log_writer_id());
         // A list must show the state after one slot. So it begins again if versions come before their slots, and
-        // steady writes would starve it.
-        let waits_for_log = via != Via::CatchUp && self.log.is_complete() && self.writes.is_listing(now.instant);
+        // steady writes would starve it. The same holds for the collection of payloads.
+        let waits_for_log = via != Via::CatchUp && self.log.is_complete() && self.writes.needs_order(now.instant);
         let mut changes: Vec<(RecordKey, Record, Record)> = Vec::with_capacity(entries.len().min(room));
         let mut met = BTreeSet::new();
         for (key, RecordEntry { id, versions }) in entries {

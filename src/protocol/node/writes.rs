@@ -12,11 +12,12 @@ use crate::log::disk::LogChange;
 use crate::log::outcome::{Outcomes, PinChange, RequestId};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
+use crate::model::layout::retention::KeepingChange;
 use crate::model::member::MemberState;
 use crate::model::record::Record;
 use crate::model::time::Now;
 use crate::node::sync::Via;
-use crate::node::{Copying, Node, Purpose};
+use crate::node::{After, Copying, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::merge::merged;
@@ -43,8 +44,7 @@ impl<S: Store> Node<S> {
     /// Whether every acknowledged write is in this node's store, because it is the only voter. Reads then need no
     /// [`crate::Command::Barrier`].
     pub fn needs_no_barrier(&self) -> bool {
-        let log = &self.log;
-        log.is_only_voter() && log.is_complete() && !log.abstains() && !log.is_superseded()
+        self.log.needs_no_barrier()
     }
 
     /// The writer of the versions that this node's log decides.
@@ -75,6 +75,11 @@ impl<S: Store> Node<S> {
                 Effect::Call(target, request, peer, asked) => self.call(target, request, Purpose::Write(peer, asked), out),
                 Effect::Answer(call, answer) => out.push(Output::Answer(call, Ok(self.envelope(answer)))),
                 Effect::FetchSlots(node) => self.with_log(now, out, |replica, world, out| replica.fetch_from(world, node, out)),
+                Effect::Collect(hashes) => {
+                    let keeping = hashes.into_iter().map(|hash| (hash, KeepingChange::Collect)).collect();
+                    let persist_id = self.persist(Persist { keeping, ..Persist::default() }, After::default(), out);
+                    self.writes.on_collecting(persist_id);
+                }
                 Effect::Written(call, mut written, copies, timeout) => {
                     self.counters.writes += 1;
                     if let Some(payload) = written.payload.as_ref().filter(|_| written.is_repeat) {
@@ -198,19 +203,23 @@ impl<S: Store> Node<S> {
                 let Some(record) = merged(&before, Record::from(vec![version.clone()]), true) else { continue };
                 let state = self.records.put(key, &before, record.clone(), persist.id, is_own);
                 self.on_merged(now, key.blob, &before, &record, out);
-                changed.insert(key, (outcome.requester, before, RecordChange { key, record, state }));
+                // A persist has one change for each record, so that begins before the first of its outcomes.
+                let first = changed.remove(&key).filter(|_| !is_planted(Bug::FirstRemovalMissed)).map(|(_, first, _)| first);
+                changed.insert(key, (outcome.requester, first.unwrap_or(before), RecordChange { key, record, state }));
             }
         }
         for (requester, before, change) in changed.into_values() {
+            self.writes.on_record_changed(&self.log, (change.key.blob, &before, &change.record), persist);
             if requester != self.id() {
                 self.want_payloads(now, requester, &[(change.key, before, change.record.clone())], Via::Given)?;
             }
             persist.records.push(change);
         }
         persist.pins = self.writes.flush_pins(persist.id);
-        for change in &persist.pins {
-            if let PinChange::Remove(hash, _) = change {
-                self.placement.reconsider(*hash, now.instant);
+        for change in persist.pins.clone() {
+            if let PinChange::Remove(hash, request) = change {
+                self.placement.reconsider(hash, now.instant);
+                self.writes.on_unpinned(&self.log, &self.records, (request.blob, hash), persist)?;
             }
         }
         persist.may_wait &= persist.records.is_empty() && persist.pins.is_empty();

@@ -18,7 +18,7 @@ use rand::seq::{IteratorRandom, SliceRandom};
 
 use super::replica_count::ReplicaCount;
 use super::{Context, Pending, Placement};
-use crate::io::Persist;
+use crate::io::{Counting, Persist};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::KeyHash;
@@ -82,7 +82,7 @@ impl Placement {
                 Some(_) | None => self.finish_repair(cx, hash),
             }
         }
-        self.begin_count(cx, None, payloads);
+        self.begin_count(cx, None, payloads, Counting::All);
         Ok(())
     }
 

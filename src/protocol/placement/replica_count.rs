@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Context, Placement, PlacementPurpose};
 use crate::calls::ClientCall;
-use crate::io::{Output, Reply};
+use crate::io::{Counting, Output, Reply};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::layout::CopyCounts;
@@ -26,6 +26,7 @@ const SEARCH_AFTER: u32 = 2;
 pub(super) struct ReplicaCount {
     /// At most [`MAX_COUNTED`].
     pub(super) payloads: Vec<Missing>,
+    counting: Counting,
     /// The peers whose answers are still to come.
     open: BTreeSet<NodeId>,
     /// A call has failed.
@@ -35,6 +36,11 @@ pub(super) struct ReplicaCount {
 }
 
 impl ReplicaCount {
+    fn is_over(&self) -> bool {
+        let has_two = |payload: &Missing| self.keeping(payload.hash).len() >= 2;
+        self.open.is_empty() || self.counting == Counting::UntilSecondCopy && self.payloads.iter().all(has_two)
+    }
+
     /// The peers that keep a payload.
     pub(super) fn keeping(&self, hash: ContentHash) -> Vec<NodeId> {
         self.answers.iter().filter(|(_, keeps)| keeps.hashes.contains(&hash)).map(|(id, _)| *id).collect()
@@ -43,7 +49,13 @@ impl ReplicaCount {
 
 impl Placement {
     /// Begins a replica count for a client, or else for a repair round.
-    pub(crate) fn begin_count(&mut self, cx: &mut Context<'_, impl Store>, client: Option<ClientCall>, mut payloads: Vec<Missing>) {
+    pub(crate) fn begin_count(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        client: Option<ClientCall>,
+        mut payloads: Vec<Missing>,
+        counting: Counting,
+    ) {
         payloads.truncate(MAX_COUNTED);
         let others = cx.members.pick_some(MAX_ASKED, &[], cx.rng);
         let mut questions: BTreeMap<NodeId, Keeps> = BTreeMap::new();
@@ -55,7 +67,8 @@ impl Placement {
                 questions.entry(*peer).or_default().hashes.insert(*hash);
             }
         }
-        let mut count = ReplicaCount { payloads, ..ReplicaCount::default() };
+        questions.retain(|peer, _| counting == Counting::All || cx.members.speaks_for_log(*peer));
+        let mut count = ReplicaCount { payloads, counting, ..ReplicaCount::default() };
         for (peer, question) in questions {
             if cx.call(peer, Request::Keeps(question), PlacementPurpose::ReplicaCount(client)) {
                 count.open.insert(peer);
@@ -91,7 +104,7 @@ impl Placement {
 
     /// Ends the replica counts that wait for no more answers.
     pub(super) fn end_counts(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        for (client, count) in Vec::from_iter(self.counts.extract_if(.., |_, count| count.open.is_empty())) {
+        for (client, count) in Vec::from_iter(self.counts.extract_if(.., |_, count| count.is_over())) {
             match client {
                 Some(call) => {
                     let counts = self.counted(cx, &count)?;

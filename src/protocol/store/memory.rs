@@ -91,6 +91,10 @@ impl Store for MemoryStore {
         Ok(vec![])
     }
 
+    fn deferred(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+        Ok(vec![])
+    }
+
     fn awaits(&self, _hash: ContentHash) -> Result<bool, StoreError> {
         Ok(false)
     }

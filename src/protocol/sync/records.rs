@@ -173,6 +173,12 @@ impl<S: Store> Records<S> {
         Ok(record.versions().iter().find(naming).map(|version| version.writer))
     }
 
+    /// Whether a live version names the payload, in the store or in the overlay.
+    pub(crate) fn is_named(&self, hash: ContentHash) -> Result<bool, StoreError> {
+        let mut pending = self.pending.values().flat_map(|pending| pending.record.payloads());
+        Ok(!self.store.claimants(hash, KeyHash(0), 1)?.is_empty() || pending.any(|payload| payload.hash == hash))
+    }
+
     /// Whether the payload is here durably, and is not cache.
     pub(crate) fn keeps(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))

@@ -118,6 +118,7 @@ impl Played {
             | Request::Pin(_)
             | Request::Submit(_)
             | Request::Barrier(_)
+            | Request::Garbage(_)
             | Request::Freeze(_)
             | Request::Log(_) => Answer::Taken(Taken {}),
         };

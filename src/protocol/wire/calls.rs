@@ -13,7 +13,7 @@ use super::{
     RecordsAnswer, RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest,
     Taken,
 };
-use super::{Freeze, Frozen, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission, Submitted};
+use super::{Freeze, Frozen, Garbage, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission, Submitted};
 use crate::log::rpc::{LogAnswer, LogCall};
 use crate::model::horizon::Horizon;
 use crate::model::layout::Layout;
@@ -155,6 +155,8 @@ calls! {
         Submit(Submission) -> Submitted, "submit", SMALL_CALL, "messages";
         /// A read barrier: what is the last slot that the receiver has voted on?
         Barrier(LastVoteRequest) -> Barrier, "barrier", SMALL_CALL, "messages";
+        /// Which of these payloads does no live version name? The receiver passes a barrier before it answers.
+        Garbage(Garbage) -> Garbage, "garbage", SMALL_CALL, "payload";
         /// A recovery begins: the receiver stops voting, and reports what it has accepted.
         Freeze(Freeze) -> Frozen, "freeze", BULK_CALL, "messages";
         /// Two nodes of one owner merge their ledgers.
@@ -195,6 +197,8 @@ calls! {
         Submitted(Submitted);
         /// To [`Request::Barrier`].
         Barrier(LastVote);
+        /// To [`Request::Garbage`].
+        Garbage(Garbage);
         /// To [`Request::Freeze`].
         Frozen(Box<Frozen>);
         /// To [`Request::Grants`].

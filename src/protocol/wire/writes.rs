@@ -1,17 +1,17 @@
-//! The calls of ordered writes: pins, requests to the coordinator, read barriers, and recovery.
+//! The calls of ordered writes: pins, requests to the coordinator, read barriers, garbage, and recovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{BodyError, RecordEntry, Rules, at_most, validate_entries};
+use super::{BodyError, MAX_COUNTED, RecordEntry, Rules, at_most, validate_entries};
 use crate::log::disk::Founding;
 use crate::log::ordered::{Accepted, MAX_BATCH};
 use crate::log::outcome::RequestId;
 use crate::log::rpc::validate_accepted;
 use crate::model::admission::Seal;
-use crate::model::condition::Condition;
+use crate::model::condition::{Condition, CopySource};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::object::edit::Edit;
@@ -38,6 +38,9 @@ pub struct WriteRequest {
     pub period: u64,
     /// The new content of the blob.
     pub content: Content,
+    /// The version whose bytes the content takes over, if it is a copy. Nobody has pinned them then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<CopySource>,
     /// The preconditions.
     #[serde(default, skip_serializing_if = "is_unconditional")]
     pub condition: Condition,
@@ -64,7 +67,8 @@ impl WriteRequest {
     /// About how many bytes of JSON it takes; never too few.
     pub fn weight(&self) -> usize {
         let seen: usize = self.seen.iter().map(|entry| record_size(&entry.versions)).sum();
-        256 + content_size(&self.content) + self.condition.weight() + seen + self.edit.as_deref().map_or(0, Edit::weight)
+        let frame = if self.source.is_some() { 400 } else { 256 };
+        frame + content_size(&self.content) + self.condition.weight() + seen + self.edit.as_deref().map_or(0, Edit::weight)
     }
 }
 
@@ -156,6 +160,16 @@ pub struct LastVote {
     pub time: WallTime,
 }
 
+/// In a request, payloads that the sender would like to collect. In an answer, those that no live version names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Garbage {
+    /// The log that both nodes belong to.
+    #[serde(rename = "h")]
+    pub log: Uuid,
+    /// The payloads.
+    pub hashes: BTreeSet<ContentHash>,
+}
+
 /// Tells a node that a recovery begins, or has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freeze {
@@ -176,7 +190,7 @@ pub struct Frozen {
     pub decided: u64,
     /// What it has accepted for later slots.
     pub accepted: BTreeMap<u64, Accepted>,
-    /// The pinned payloads that it holds.
+    /// The payloads that it holds for a pin, or because their collection is deferred.
     pub pinned: Vec<ContentHash>,
     /// Whether it wants a vote.
     pub votes: bool,
@@ -208,6 +222,12 @@ impl Rules for PinRequest {
 impl Rules for LastVote {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         Ok(horizon.counts(self.slot)?)
+    }
+}
+
+impl Rules for Garbage {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
+        at_most(self.hashes.len(), MAX_COUNTED)
     }
 }
 

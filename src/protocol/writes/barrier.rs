@@ -11,6 +11,7 @@
 //! 4. Rounds overlap, so that a reader does not wait for the round trip of an earlier one too. A round that has its
 //!    answers also serves the readers of the earlier rounds, because they came before it began.
 //! 5. Only the newest round repeats its questions, and none overlaps it then. So slow voters get no further load.
+//! 6. The node itself is a reader too, if it has to collect payloads ([`super::collection`]).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
@@ -21,6 +22,7 @@ use super::round_trips::RoundTrips;
 use super::{Context, Effect, WritePurpose};
 use crate::calls::ClientCall;
 use crate::io::{Barrier, Outbox, Output, Reply, Unavailable};
+use crate::log::replica::Replica;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
@@ -44,7 +46,8 @@ const SLOT_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Reader {
-    call: ClientCall,
+    /// `None` for the node itself.
+    call: Option<ClientCall>,
     until: Instant,
 }
 
@@ -75,6 +78,10 @@ struct Lane {
     overlap_at: Instant,
     /// Rounds that wait for their slot, the oldest first.
     applying: VecDeque<Round>,
+    /// The number of the last round whose readers have passed.
+    passed: u64,
+    /// When the node itself may be a reader again.
+    own_at: Instant,
 }
 
 /// The readers that wait at a barrier.
@@ -82,11 +89,12 @@ struct Lane {
 pub(super) struct Barriers {
     /// For half of the voters, and for a majority.
     lanes: [Lane; 2],
+    /// How many of the readers are clients.
     readers: usize,
     rounds: u64,
     round_trips: RoundTrips,
-    /// Until then a list may be under way.
-    lists_until: Instant,
+    /// Until then a list or a collection may be under way.
+    ordered_until: Instant,
 }
 
 /// How many voters a lane needs.
@@ -104,9 +112,30 @@ impl Barriers {
         self.readers > 0
     }
 
-    /// Whether a list may be under way. Ordered versions should then come from the log alone, in its order.
-    pub(super) fn is_listing(&self, now: Instant) -> bool {
-        now < self.lists_until
+    /// Whether a list or a collection may be under way. Ordered versions should then come from the log alone.
+    pub(super) fn needs_order(&self, now: Instant) -> bool {
+        now < self.ordered_until
+    }
+
+    /// The number of the last round that has begun.
+    pub(super) fn begun(&self) -> u64 {
+        self.rounds
+    }
+
+    /// Whether this node has applied every slot that was decided before the round after `round` began.
+    pub(super) fn has_passed_after(&self, round: u64, log: &Replica) -> bool {
+        log.needs_no_barrier() || log.is_complete() && self.lanes.iter().any(|lane| lane.passed > round)
+    }
+
+    /// The node itself wants to pass a barrier. After one that has failed it pauses, so that gossip can bring it the
+    /// versions that the log does not.
+    pub(super) fn on_own_read(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
+        let (now, lane) = (cx.now.instant, &mut self.lanes[0]);
+        if lane.own_at <= now && cx.log.is_complete() && cx.obstacle(needed(0, cx)).is_none() {
+            (self.ordered_until, lane.own_at) = (now + TIMEOUT, now + 2 * TIMEOUT);
+            lane.waiting.push_back(Reader { call: None, until: now + TIMEOUT });
+            self.advance(cx, queue);
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -128,9 +157,9 @@ impl Barriers {
         if is_planted(Bug::NoBarrier) {
             return cx.output(reply(call, Ok(cx.counters.early_versions)));
         }
-        let reader = Reader { call, until: cx.now.instant + TIMEOUT };
+        let reader = Reader { call: Some(call), until: cx.now.instant + TIMEOUT };
         if barrier == Barrier::List {
-            self.lists_until = reader.until;
+            self.ordered_until = reader.until;
         }
         self.readers += 1;
         let Lane { waiting, asking, .. } = &mut self.lanes[lane];
@@ -150,7 +179,7 @@ impl Barriers {
     }
 
     pub(super) fn advance(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        if self.readers == 0 {
+        if self.lanes.iter().all(Lane::is_idle) {
             return;
         }
         let before = cx.effects.len();
@@ -172,12 +201,16 @@ impl Barriers {
     pub(super) fn stop(&mut self, out: &mut Outbox) {
         self.begin_again();
         let readers = self.lanes.iter_mut().flat_map(|lane| take(&mut lane.waiting));
-        out.extend(readers.map(|reader| reply(reader.call, Err(Unavailable::Stopping))));
+        out.extend(readers.filter_map(|reader| Some(reply(reader.call?, Err(Unavailable::Stopping)))));
         self.readers = 0;
     }
 }
 
 impl Lane {
+    fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.asking.is_empty() && self.applying.is_empty()
+    }
+
     fn may_overlap(&self) -> bool {
         self.asking.len() < MAX_ASKING as usize && self.asking.back().is_some_and(|newest| newest.tries == 1)
     }
@@ -195,8 +228,12 @@ impl Lane {
         }
         let is_current = cx.log.is_complete() && !cx.log.is_superseded();
         while let Some(round) = self.applying.pop_front_if(|round| is_current && round.slot.0 <= cx.log.applied()) {
+            self.passed = round.number;
             for reader in round.readers {
-                cx.output(reply(reader.call, Ok(round.early_versions)));
+                match reader.call {
+                    Some(call) => cx.output(reply(call, Ok(round.early_versions))),
+                    None => self.own_at = cx.now.instant + REPEAT,
+                }
             }
         }
         let Some(round) = self.applying.front_mut().filter(|round| round.ask_at <= cx.now.instant) else { return };
@@ -212,8 +249,9 @@ impl Lane {
         let obstacle = cx.obstacle(needed);
         let refuse = |cx: &mut Context<'_, _>, readers: &mut VecDeque<Reader>, why| {
             while let Some(reader) = readers.pop_front_if(|reader| obstacle.is_some() || reader.until <= cx.now.instant) {
+                let Some(call) = reader.call else { continue };
                 cx.counters.barriers_failed += 1;
-                cx.output(reply(reader.call, Err(obstacle.unwrap_or(why))));
+                cx.output(reply(call, Err(obstacle.unwrap_or(why))));
             }
             readers.is_empty()
         };

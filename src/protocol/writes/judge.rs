@@ -10,6 +10,7 @@
 //! 3. Judging changes nothing here. If the slot is decided otherwise, the verdicts are void and nobody has seen them.
 //! 4. It judges nothing while it measures the network's time, which takes one round trip.
 //! 5. A request that meets a conflict in a bucket with versioning gives its turn to the resolution, and stays queued.
+//! 6. A copy has no pin, so it succeeds only while the very version that it was made from is live.
 
 mod versioning;
 
@@ -162,6 +163,7 @@ impl Judge {
     /// The versions that a request's turn makes.
     fn versions(&mut self, cx: &mut Context<'_, impl Store>, request: &WriteRequest, before: &Record) -> Result<Made, Stop> {
         self.check_bucket(cx, request)??;
+        self.check_source(cx, request)??;
         let blob = request.id.blob;
         if archive::key_of(before).is_some() || request.content.is_archived() {
             return Err(Rejection::Archived.into());
@@ -254,6 +256,18 @@ impl Judge {
         // The rest of the disks is left to deletes and to settings.
         let adds = request.content.payload().is_some();
         Ok(if adds && self.is_majority_full { Err(Rejection::NoRoom) } else { Ok(()) })
+    }
+
+    /// Checks that the source of a copy is live, has the same bytes, and can be replaced only through this log.
+    fn check_source(&mut self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> Result<Result<(), Rejection>, StoreError> {
+        let Some(source) = request.source.filter(|_| !is_planted(Bug::SourceUnchecked)) else { return Ok(Ok(())) };
+        let record = self.latest(request, source.blob, cx.records.record(cx.records.key(source.blob))?);
+        let bytes = |content: &Content| content.payload().map(|payload| (payload.hash, payload.size));
+        let live = record.version(source.version).filter(|live| live.writer == self.log && bytes(&live.content) == bytes(&request.content));
+        let Some((object, owner)) = live.and_then(Version::object).zip(source.blob.owner()) else { return Ok(Err(Rejection::SourceGone)) };
+        let settings = self.settings(cx, request, BlobId::of_key(owner, &object.bucket, ""))?;
+        let is_strong = settings.is_some_and(|settings| !settings.config.is_eventual);
+        Ok(if is_strong && request.id.blob.is_of_key() { Ok(()) } else { Err(Rejection::SourceGone) })
     }
 
     fn new_version(&self, cx: &mut Context<'_, impl Store>, content: Content, before: &Record) -> Result<Version, Rejection> {

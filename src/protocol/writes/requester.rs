@@ -106,8 +106,9 @@ pub(super) struct Requester {
 
 impl Client {
     /// The payload that needs a pin. The settings of a bucket have none, so they are writable when the disks are full.
+    /// A copy has none either, because its source keeps the bytes.
     fn bytes(&self) -> Option<&Payload> {
-        self.request.content.payload()
+        self.request.content.payload().filter(|_| self.request.source.is_none())
     }
 
     fn is_large(&self) -> bool {
@@ -178,7 +179,8 @@ impl Requester {
             }
             (Err(error), _) => return Ok(Err(error)),
         };
-        let request = WriteRequest { id, requester: cx.me(), period: 0, content, condition, bucket, seen: vec![], seal: None, edit };
+        let (requester, source) = (cx.me(), write.source.map(|source| *source));
+        let request = WriteRequest { id, requester, period: 0, content, source, condition, bucket, seen: vec![], seal: None, edit };
         let extension = second_node::extension(&request.content);
         let (copies, until, attempts) = ((write.copies, write.timeout), cx.now.instant + TIMEOUT, BTreeMap::new());
         let client = Client { request, copies, stage: Stage::Waiting, until, extension, has_left: false, attempts };
@@ -415,7 +417,7 @@ fn answer(cx: &mut Context<'_, impl Store>, call: ClientCall, client: Client, ve
     };
     // An only voter answers before any other node has the version.
     let is_alone = client.stage == Stage::Bare || cx.log.is_only_voter();
-    let is_shared = !is_alone && (client.bytes().is_none() || !cx.placement.keeps_one_copy());
+    let is_shared = !is_alone && (client.request.content.payload().is_none() || !cx.placement.keeps_one_copy());
     let (blob, copies) = (client.request.id.blob, 1 + usize::from(is_shared));
     let payload = if let Content::Payload(payload) = client.request.content { Some(payload) } else { None };
     let written = Written { blob, version, payload, replaced, is_repeat: verdict.version().is_none(), copies };

@@ -8,8 +8,8 @@ use std::time::Duration;
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{
-    AdoptError, Barrier, CallError, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said, Say, SayError, Status,
-    Unavailable, Write, WriteError, Written,
+    AdoptError, Barrier, CallError, Counting, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said, Say, SayError,
+    Status, Unavailable, Write, WriteError, Written,
 };
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::log::message::{self, MessageId};
@@ -238,11 +238,20 @@ impl Handle {
     pub async fn count(&self, payloads: &[Missing]) -> Result<CopyCounts, Stopped> {
         let mut counts = CopyCounts { is_complete: true, ..CopyCounts::default() };
         for page in payloads.chunks(MAX_COUNTED) {
-            let Reply::Count(Some(counted)) = self.command(Command::Count(page.to_vec())).await? else { return Err(Stopped) };
+            let Reply::Count(Some(counted)) = self.command(Command::Count(page.to_vec(), Counting::All)).await? else {
+                return Err(Stopped);
+            };
             counts.copies.extend(counted.copies);
             (counts.wanted, counts.is_complete) = (counted.wanted, counts.is_complete && counted.is_complete);
         }
         Ok(counts)
+    }
+
+    /// Whether a payload has the copies that an ordered write needs: two, unless the network has only one of each.
+    pub async fn has_second_copy(&self, payload: Missing) -> Result<bool, Stopped> {
+        let command = Command::Count(vec![payload], Counting::UntilSecondCopy);
+        let Reply::Count(Some(counts)) = self.command(command).await? else { return Err(Stopped) };
+        Ok(counts.copies.iter().any(|copies| *copies >= counts.wanted.min(2)))
     }
 
     /// The nodes at which placement may have put a payload, then its writer; `None` if this node is to keep everything.

@@ -20,10 +20,11 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::io::{Barrier, Write, WriteError, Written};
-use gossip_cdn_protocol::model::condition::{Change, Precondition};
+use gossip_cdn_protocol::model::condition::{Change, CopySource, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::PayloadKind;
+use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Content, Payload};
 use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_store::{Generation, Pin, Stored, version_cost};
@@ -147,6 +148,17 @@ impl Blobs {
     pub async fn reuse(&self, payload: &Payload) -> Result<Option<Stored>, Error> {
         let (store, payload) = (self.store.clone(), payload.clone());
         Ok(tokio::task::spawn_blocking(move || store.reuse(&payload)).await.map_err(|_| Error::Stopped)??)
+    }
+
+    /// Lets a copy into `bucket` take over the bytes of its source where they are. Returns `None` unless the present log
+    /// has written the source, both buckets are strong, and the bytes would survive the loss of a disk.
+    pub async fn take_over(&self, source: CopySource, payload: &Payload, bucket: &str) -> Result<Option<Stored>, Error> {
+        let missing = Missing { hash: payload.hash, size: payload.size, key: self.store.key(source.blob) };
+        let is_possible = self.barriers.is_strong(Resource::Blob(source.blob))?
+            && self.barriers.is_strong(Resource::Bucket(bucket))?
+            && self.driver.look(|node, _| node.log_writer_id()).await? == Some(source.version.writer)
+            && self.driver.has_second_copy(missing).await?;
+        Ok(is_possible.then(|| self.store.refer_to(payload)))
     }
 
     /// Publishes the payloads of one author under `blob`, or each under a new id. The writes run together, so that they

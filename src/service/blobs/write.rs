@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Write, Written};
-use gossip_cdn_protocol::model::condition::{Change, Condition};
+use gossip_cdn_protocol::model::condition::{Change, Condition, CopySource};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Reachability, VersionId};
@@ -43,12 +43,15 @@ pub struct WriteOptions {
     pub copies: Option<Copies>,
     /// Whether a write in an eventual bucket also waits until the live members serve it, as S3 clients expect.
     pub awaits_visibility: bool,
+    /// The version whose bytes a copy takes over: see [`Blobs::take_over`].
+    pub source: Option<CopySource>,
 }
 
 impl WriteOptions {
     pub(crate) fn write(&self, blob: Option<BlobId>, change: Change) -> Write {
         let Copies { wanted, timeout } = self.copies.unwrap_or(Copies { wanted: 1, timeout: Duration::ZERO });
-        Write { condition: self.condition.clone(), name: self.name.clone(), copies: wanted, timeout, ..Write::new(blob, change) }
+        let (condition, name) = (self.condition.clone(), self.name.clone());
+        Write { condition, name, source: self.source.map(Box::new), copies: wanted, timeout, ..Write::new(blob, change) }
     }
 }
 

@@ -104,6 +104,8 @@ impl Buckets {
             let name = write.name.as_ref().map(|name| format!("{attempt} {name}"));
             match self.blobs.write(author, Write { name, ..write.clone() }, generation).await {
                 Err(Error::UnknownBucket) => Box::pin(self.restore_settings(bucket, required)).await?,
+                // An earlier attempt of the request has tried to take over the same bytes.
+                Err(Error::SourceGone) if write.source.is_none() => {}
                 result => return result,
             }
         }

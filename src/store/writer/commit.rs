@@ -11,7 +11,7 @@
 //!    versioning, both wait for the record that archives the old version.
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
 //! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. The pins of
-//!    undecided writes are stored ([`pinning`]).
+//!    undecided writes are stored ([`pinning`]), and so are the deferrals that the core asks for ([`keeping`]).
 //! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing and is fetched
 //!    again. Claims for superseded versions are dropped.
 //! 6. The usage counters match the tables after every commit.
@@ -382,6 +382,7 @@ impl<'pins> Batch<'pins> {
         Ok(References {
             is_claimed: self.rows.range(tables::OWNERS, &first..=&last)?.next().transpose()?.is_some(),
             is_pinned: self.rows.is_pinned(hash)?,
+            is_deferred: self.rows.has(tables::DEFERRED, &hash.0)?,
             is_in_use: self.pins.is_pinned(hash),
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::Write;
 use gossip_cdn_protocol::model::bucket::{BucketConfig, BucketSettings, Incarnation};
-use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition, Tag};
+use gossip_cdn_protocol::model::condition::{Change, Condition, CopySource, Precondition, Tag};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
@@ -83,6 +83,14 @@ impl Bucket {
     /// The same with so many bytes.
     pub fn put_sized(&self, key: usize, seed: u64, size: u64) -> ClientRequest {
         ClientRequest::put(Some(self.keys[key]), seed, size).placed(self.name, KEYS[key])
+    }
+
+    /// To give the key with that number the bytes of the winner in the record of `blob`; `None` if that has none.
+    pub fn copy(&self, key: usize, blob: BlobId, record: &Record) -> Option<ClientRequest> {
+        let winner = record.winner()?;
+        let mut wish = ClientRequest::of(Some(self.keys[key]), Change::Put(winner.content.payload()?.clone()), None);
+        wish.write.source = Some(Box::new(CopySource { blob, version: winner.id() }));
+        Some(wish.placed(self.name, KEYS[key]))
     }
 
     /// To delete the key with that number.

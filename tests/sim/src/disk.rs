@@ -111,6 +111,10 @@ pub(crate) struct Platter {
     log: MemoryLog,
     /// The pins of undecided writes.
     pinned: BTreeMap<(ContentHash, RequestId), Pin>,
+    /// The payloads that the records of the present commit name.
+    committing: BTreeSet<ContentHash>,
+    /// The payloads whose collection is deferred.
+    deferred: BTreeSet<ContentHash>,
     /// The kept copies that have gone or become cache, until the world looks at them.
     released: Vec<ContentHash>,
     incarnation: u64,
@@ -149,7 +153,10 @@ impl Platter {
                 }
             }
             Queued::Persist(persist) => {
+                self.defer(persist);
                 let pinned_before: Vec<ContentHash> = persist.pins.iter().filter_map(|change| self.change_pin(*change)).collect();
+                // A commit is atomic, so one of its records may take over the bytes that an earlier one releases.
+                self.committing = persist.records.iter().flat_map(|change| change.record.payloads()).map(|payload| payload.hash).collect();
                 for change in &persist.records {
                     let before = self.record(change.key);
                     for hash in retention::newly_kept(&before, &change.record) {
@@ -164,6 +171,7 @@ impl Platter {
                     let gone = had.into_iter().filter(|version| !self.has_bytes_of(version));
                     dropped.extend(gone.map(|version| Dropped { key: change.key, version: version.id(), held: held() }));
                 }
+                std::mem::take(&mut self.committing).into_iter().for_each(|hash| self.settle(hash));
                 handed_off = self.change_keeping(persist).into_iter().map(|hash| (hash, self.naming(hash))).collect();
                 for member in &persist.members {
                     self.members.insert(member.id, member.clone());
@@ -283,8 +291,11 @@ impl Platter {
     fn references(&self, hash: ContentHash) -> References {
         let is_named = self.owners.get(&hash).is_some_and(|(_, keys)| !keys.is_empty());
         References {
-            is_claimed: is_named || self.retained.values().any(|retained| hashes(retained).contains(&hash)),
+            is_claimed: is_named
+                || self.committing.contains(&hash)
+                || self.retained.values().any(|retained| hashes(retained).contains(&hash)),
             is_pinned: self.is_pinned(hash),
+            is_deferred: self.deferred.contains(&hash),
             is_in_use: self.pins.contains_key(&hash),
         }
     }

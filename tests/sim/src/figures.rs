@@ -307,6 +307,7 @@ fn kind_of(kind: Kind) -> Option<bool> {
         | Kind::Pin
         | Kind::Submit
         | Kind::Barrier
+        | Kind::Garbage
         | Kind::Freeze
         | Kind::Log => None,
     }

@@ -13,6 +13,8 @@ use crate::world::{Scenario, Settings, World};
 pub struct Coverage {
     /// Slots of outcomes that were decided.
     pub slots: u64,
+    /// Copies that took over the bytes of their source.
+    pub copies: u64,
     /// Reads that were answered and checked.
     pub reads: u64,
     /// Lists that began again because gossip had brought a version.
@@ -136,8 +138,9 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
     }
     if let reads @ 1.. = total(|outcome| outcome.coverage.reads) {
         text += &format!(
-            "slots {}, reads {reads}, lists repeated {}, skips {}, catch-ups {}, recoveries {}, adoptions {}\n",
+            "slots {}, copies {}, reads {reads}, lists repeated {}, skips {}, catch-ups {}, recoveries {}, adoptions {}\n",
             total(|outcome| outcome.coverage.slots),
+            total(|outcome| outcome.coverage.copies),
             total(|outcome| outcome.coverage.lists_repeated),
             total(|outcome| outcome.coverage.skips),
             total(|outcome| outcome.coverage.catch_ups),

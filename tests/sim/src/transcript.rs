@@ -102,6 +102,7 @@ impl Transcript {
                 format!("submit [{}]", each.chain(submission.slot.map(|slot| format!("slot {slot}"))).collect::<Vec<_>>().join(", "))
             }
             Request::Barrier(_) => "last vote?".into(),
+            Request::Garbage(asked) => format!("garbage [{}]?", hashes(&asked.hashes)),
             Request::Freeze(_) => "freeze".into(),
             Request::Log(call) => format!("log: {}", ask(&call.ask)),
         }
@@ -133,6 +134,7 @@ impl Transcript {
             Answer::Pin(answer) => format!("pins {:?}", answer.states),
             Answer::Submitted(answer) => if answer.taken { "submitted" } else { "not submitted" }.into(),
             Answer::Barrier(vote) => format!("last vote {:?}", vote.slot),
+            Answer::Garbage(garbage) => format!("garbage [{}]", hashes(&garbage.hashes)),
             Answer::Frozen(frozen) => format!("frozen at slot {}, with {} batches", frozen.decided, frozen.accepted.len()),
             Answer::Log(answer) => format!("log: {}", log_answer(answer)),
         }

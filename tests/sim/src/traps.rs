@@ -1,7 +1,9 @@
 //! Defines *traps*: scripted scenarios for the planted bugs that random seeds reach too rarely.
 //!
-//! A trap asserts nothing itself. It leads a network into one situation, and the usual checks must fail there with the
-//! bug and hold without it.
+//! A trap rarely asserts anything itself. It leads a network into one situation, and the usual checks must fail there
+//! with the bug and hold without it.
+
+pub mod copies;
 
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 24] = [
+pub const TRAPS: [Trap; 31] = [
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
     Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
     Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
@@ -46,7 +48,14 @@ pub const TRAPS: [Trap; 24] = [
     Trap { plant: Plant::Core(Bug::TimelineUnfenced), script: the_old_majority_outlives_a_recovery },
     Trap { plant: Plant::Core(Bug::RecoveryMergesLostBatch), script: a_survivor_holds_a_batch_that_has_lost },
     Trap { plant: Plant::Core(Bug::VersionNotArchived), script: World::swarm_versions },
-    Trap { plant: Plant::Core(Bug::ArchiveNotAwaited), script: World::swarm_versions },
+    Trap { plant: Plant::Core(Bug::ArchiveNotAwaited), script: World::overwrite_on_the_losing_side },
+    Trap { plant: Plant::Core(Bug::CollectedUnsettled), script: World::restore_and_destroy },
+    Trap { plant: Plant::Core(Bug::StaysSettled), script: copies::gossip_brings_half_of_a_rename },
+    Trap { plant: Plant::Core(Bug::UnpinnedUnsettled), script: copies::a_rename_overtakes_its_upload },
+    Trap { plant: Plant::Core(Bug::FirstRemovalMissed), script: copies::a_renamed_key_is_written_again_in_the_same_slot },
+    Trap { plant: Plant::Core(Bug::GarbageWithoutBarrier), script: copies::a_peer_has_never_heard_of_the_source },
+    Trap { plant: Plant::Core(Bug::SourceUnchecked), script: copies::the_source_is_deleted_first },
+    Trap { plant: Plant::Core(Bug::CopyNotRecovered), script: copies::only_the_lost_coordinator_has_applied_a_copy },
     Trap { plant: Plant::Core(Bug::LockIgnored), script: World::swarm_versions },
     Trap { plant: Plant::Core(Bug::LoserSuperseded), script: World::swarm_conflicts },
     Trap { plant: Plant::Core(Bug::LoserLockDropped), script: World::hold_on_the_losing_side },

@@ -41,6 +41,7 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Pin(body) => survives(request, body),
         Request::Submit(body) => survives(request, body),
         Request::Barrier(body) => survives(request, body),
+        Request::Garbage(body) => survives(request, body),
         Request::Freeze(body) => survives(request, body),
     }
 }
@@ -66,6 +67,7 @@ pub(crate) fn answer_survives(answer: &Envelope<Answer>) -> bool {
         Answer::Pin(body) => survives(answer, body),
         Answer::Submitted(body) => survives(answer, body),
         Answer::Barrier(body) => survives(answer, body),
+        Answer::Garbage(body) => survives(answer, body),
         Answer::Frozen(body) => survives(answer, body),
     }
 }
@@ -127,6 +129,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Pin(_)
         | Request::Submit(_)
         | Request::Barrier(_)
+        | Request::Garbage(_)
         | Request::Freeze(_)
         | Request::Log(_) => Said::default(),
     }
@@ -152,6 +155,7 @@ pub(crate) fn said_in_answer(answer: &mut Answer) -> Said<'_> {
         | Answer::Pin(_)
         | Answer::Submitted(_)
         | Answer::Barrier(_)
+        | Answer::Garbage(_)
         | Answer::Frozen(_)
         | Answer::Log(_) => Said::default(),
     }

@@ -11,6 +11,7 @@ mod broadcasts;
 mod closed;
 mod conditional;
 mod coordinator;
+mod copies;
 mod figures;
 mod folders;
 mod foundings;

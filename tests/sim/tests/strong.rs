@@ -58,6 +58,7 @@ fn seeds_pass_and_reach_the_rare_paths() {
     assert!(outcomes.iter().all(|outcome| outcome.failure.is_none()), "{text}");
     let coverage = || outcomes.iter().map(|outcome| outcome.coverage);
     assert!(coverage().map(|seen| seen.slots.min(seen.reads)).sum::<u64>() > 400, "{text}");
+    assert!(coverage().any(|seen| seen.copies > 0), "{text}");
     assert!(coverage().any(|seen| seen.skips > 0 && seen.catch_ups > 0) && coverage().any(|seen| seen.recoveries > 0), "{text}");
 }
 

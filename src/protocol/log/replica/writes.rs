@@ -95,6 +95,11 @@ impl Replica {
         self.founding.is_some() && !self.joining && self.progress.lacks.is_none()
     }
 
+    /// Whether every acknowledged write is in this node's store, because it is the only voter.
+    pub(crate) fn needs_no_barrier(&self) -> bool {
+        self.is_only_voter() && self.is_complete() && !self.abstains() && !self.is_superseded()
+    }
+
     /// How often this node has passed over slots. If that changes, it may have missed an outcome.
     pub(crate) fn skips(&self) -> u64 {
         self.progress.skips

@@ -34,6 +34,7 @@ const LOCKED: u8 = 13;
 const ARCHIVED: u8 = 14;
 const METADATA_TOO_LARGE: u8 = 15;
 const GUEST_COORDINATES: u8 = 16;
+const SOURCE_GONE: u8 = 17;
 
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
@@ -68,6 +69,7 @@ fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
         Rejection::Archived => bytes.push(ARCHIVED),
         Rejection::MetadataTooLarge => bytes.push(METADATA_TOO_LARGE),
         Rejection::GuestCoordinates => bytes.push(GUEST_COORDINATES),
+        Rejection::SourceGone => bytes.push(SOURCE_GONE),
     }
 }
 
@@ -106,6 +108,7 @@ fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
         ARCHIVED => Rejection::Archived,
         METADATA_TOO_LARGE => Rejection::MetadataTooLarge,
         GUEST_COORDINATES => Rejection::GuestCoordinates,
+        SOURCE_GONE => Rejection::SourceGone,
         _ => return Err(damaged("a log slot contains an outcome of an unknown type")),
     }))
 }

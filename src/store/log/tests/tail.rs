@@ -28,6 +28,7 @@ pub(super) fn verdicts(count: usize) -> Batch {
         Rejection::Unknown,
         Rejection::Deleted(version),
         Rejection::NoSuchVersion,
+        Rejection::SourceGone,
         Rejection::Exists,
         Rejection::NoBucket,
         Rejection::BucketNotEmpty,

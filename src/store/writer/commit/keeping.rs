@@ -1,5 +1,5 @@
 //! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica placement changes. Only
-//! cached copies can be evicted. The rules are in [`retention`].
+//! cached copies can be evicted. This file also defers the collection of a payload. The rules are in [`retention`].
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange};
@@ -17,6 +17,15 @@ impl Batch<'_> {
                 if self.references(hash)?.allow_handoff(names, self.rows.names(hash)?) {
                     self.let_go(hash)?;
                 }
+            }
+            KeepingChange::Defer => {
+                if self.is_here(hash)? {
+                    self.rows.insert(tables::DEFERRED, &hash.0, ());
+                }
+            }
+            KeepingChange::Collect => {
+                self.rows.remove(tables::DEFERRED, &hash.0);
+                self.candidates.insert(hash);
             }
             KeepingChange::Waive => {
                 self.forget_damage(hash)?;
@@ -104,6 +113,24 @@ mod tests {
 
     fn is_kept(fixture: &Fixture) -> bool {
         fixture.store.copy(ContentHash::of(BYTES)).unwrap().unwrap().is_kept
+    }
+
+    #[tokio::test]
+    async fn a_deferred_payload_outlives_its_claim_and_a_crash_until_it_is_collected() {
+        let (fixture, hash) = (Fixture::new(), ContentHash::of(BYTES));
+        let (stored, live) = (fixture.upload(BYTES).await, write(&Record::default(), 1, 1, content(BYTES, None)));
+        fixture.persist(&[(blob(1), &live)]).await;
+        drop(stored);
+        let keeping = [hash, ContentHash::of(b"absent")].map(|hash| (hash, KeepingChange::Defer)).to_vec();
+        let deleted = write(&live, 1, 2, gossip_cdn_protocol::Content::Tombstone);
+        let deleting = Persist { keeping, ..crate::fixture::persist(&[(blob(1), &deleted)]) };
+        fixture.store.persist(deleting).await.await.unwrap().unwrap();
+
+        let fixture = fixture.after_a_crash();
+        assert_eq!((is_kept(&fixture), fixture.store.deferred(None, 9).unwrap()), (true, vec![hash]));
+        assert_eq!(fixture.store.deferred(Some(hash), 9).unwrap(), []);
+        change(&fixture, KeepingChange::Collect).await;
+        assert_eq!((fixture.store.usage().payloads, fixture.store.deferred(None, 9).unwrap()), (0, vec![]));
     }
 
     #[tokio::test]

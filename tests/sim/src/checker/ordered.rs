@@ -3,7 +3,8 @@
 //! The checker learns a slot when a majority has it on disk, which is before any node knows ([`crate::quorum`]).
 //!
 //! 1. Every outcome belongs to a client's request, and its version has that client's content.
-//! 2. Its verdict is the one that the model gives, and its version covers the previous one of the same log.
+//! 2. Its verdict is the one that the model gives, and its version covers the previous one of the same log. The source
+//!    of a copy is live.
 //! 3. No version covers a version of a later timeline.
 //! 4. An attempt is judged at most once. A request is judged again only after two periods.
 //! 5. An answer is an outcome of the request. After a 503, the attempt never takes effect.
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::io::{WriteError, Written};
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
-use gossip_cdn_protocol::model::condition::{Condition, Precondition, Rejection, Tag};
+use gossip_cdn_protocol::model::condition::{Condition, CopySource, Precondition, Rejection, Tag};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Record, Version, VersionId};
 
 use super::{Checker, Made, is_wild};
@@ -30,6 +31,7 @@ pub(crate) struct Request {
     pub(crate) host: usize,
     pub(crate) content: Content,
     pub(crate) condition: Condition,
+    pub(crate) source: Option<CopySource>,
     /// When the first attempt began, in the world's microseconds.
     pub(crate) began: u64,
     /// The fewest disks that any of its attempts has promised for the bytes.
@@ -254,11 +256,13 @@ impl Checker {
         let needed = bucket
             .iter()
             .flat_map(|bucket| if blob == bucket.settings { &bucket.keys[..] } else { std::slice::from_ref(&bucket.settings) });
-        if !needed.copied().chain([blob]).all(|blob| self.is_certain(log_id, blob, log.last(blob))) {
+        let source = request.source.into_iter().flat_map(|source| [Some(source.blob), Bucket::of(source.blob).map(|its| its.settings)]);
+        if !needed.copied().chain([blob]).chain(source.flatten()).all(|blob| self.is_certain(log_id, blob, log.last(blob))) {
             return Ok(());
         }
         let value = log.value(blob);
         let reasons = [
+            request.source.filter(|source| log.last(source.blob).map(Version::id) != Some(source.version)).map(|_| Rejection::SourceGone),
             bucket.filter(|bucket| blob != bucket.settings && log.value(bucket.settings).is_none()).map(|_| Rejection::NoBucket),
             (request.content == Content::Tombstone && value.is_none())
                 .then(|| log.last(blob).map_or(Rejection::Unknown, |last| Rejection::Deleted(last.id()))),

@@ -12,6 +12,12 @@ use crate::plant::Plant;
 const PLENTY: u64 = 3 << 30;
 
 impl Platter {
+    /// Begins the deferrals of a persist. This disk collects a payload at once, so they come before its other changes.
+    pub(super) fn defer(&mut self, persist: &Persist) {
+        let deferred = persist.keeping.iter().filter(|(hash, change)| *change == KeepingChange::Defer && self.rows.contains_key(hash));
+        self.deferred.extend(deferred.map(|(hash, _)| *hash));
+    }
+
     /// Applies what a persist says about placement. Returns the kept copies that became cache.
     pub(super) fn change_keeping(&mut self, persist: &Persist) -> Vec<ContentHash> {
         persist.layout.iter().for_each(|layout| self.layout.clone_from(layout));
@@ -28,6 +34,11 @@ impl Platter {
                     }
                 }
                 KeepingChange::Waive => self.waive(hash),
+                KeepingChange::Defer => {}
+                KeepingChange::Collect => {
+                    self.deferred.remove(&hash);
+                    self.settle(hash);
+                }
             }
         }
         handed_off

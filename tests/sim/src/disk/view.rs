@@ -87,6 +87,11 @@ impl Store for View {
         Ok(self.0.borrow().damaged.iter().take(limit).copied().collect())
     }
 
+    fn deferred(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        Ok(self.0.borrow().deferred.range((from, Bound::Unbounded)).take(limit).copied().collect())
+    }
+
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.0.borrow().awaits(hash))
     }

@@ -1,6 +1,6 @@
 //! Simulates the clients of strong buckets, and the service through which they read.
 //!
-//! Clients put, swap, create, delete, get and list at any node of the founder. They make and remove buckets, and repeat
+//! Clients put, swap, copy, delete, get and list at any node of the founder. They make and remove buckets, and repeat
 //! requests at other nodes whether or not an answer has come, which is what a lost answer leads to.
 
 use std::time::Duration;
@@ -125,6 +125,7 @@ impl World {
             6..16 if !exists => bucket.make(),
             6..12 if is_brief => bucket.remove(),
             6..10 => bucket.put(key, payload),
+            17 if exists => return self.rename(host, bucket, key),
             19 => bucket.put_sized(key, payload, 4 << 20),
             10..13 => bucket.put(key, payload).over(seen),
             13 => bucket.put(key, payload).over(None),
@@ -140,6 +141,19 @@ impl World {
             }
         }
         self.write(host, wish);
+    }
+
+    /// A client copies any key to that one, and deletes the source soon afterwards at any host. Like a node's service,
+    /// it first checks that two disks keep the bytes.
+    fn rename(&mut self, host: usize, bucket: &Bucket, key: usize) {
+        let from = self.rng.random_range(0..KEYS.len());
+        let (source, record) = (STRONG[0].keys[from], self.record(host, STRONG[0].keys[from]));
+        let keeping = |hash| self.hosts.iter().filter(|host| host.disk.platter().keeps(hash)).count();
+        let is_safe = record.winning_hash().is_some_and(|hash| keeping(hash) >= self.hosts.len().min(2));
+        let Some(copy) = bucket.copy(key, source, &record).filter(|_| is_safe) else { return };
+        self.write(host, copy);
+        let at = self.now + (SECOND >> self.rng.random_range(0..12));
+        self.at(at, Event::Repeat(Box::new(STRONG[0].delete(from))));
     }
 
     /// A client sends a request again, to any host.

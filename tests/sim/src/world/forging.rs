@@ -253,6 +253,7 @@ impl World {
                 );
                 let request = WriteRequest {
                     edit: None,
+                    source: None,
                     id,
                     requester,
                     period,

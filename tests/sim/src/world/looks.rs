@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::wire::RecordEntry;
-use gossip_cdn_protocol::{BlobId, MemberState, Record};
+use gossip_cdn_protocol::{BlobId, ContentHash, MemberState, Record};
 
 use super::World;
 use super::host::Host;
@@ -47,6 +47,16 @@ impl World {
     /// The first rule that was broken, if one was.
     pub fn failure(&self) -> Option<&String> {
         self.checker.failure()
+    }
+
+    /// Fails the run unless that holds.
+    pub(crate) fn require(&mut self, holds: bool, what: &str) {
+        self.checker.require(holds, || what.to_owned());
+    }
+
+    /// Whether the disk of a host has that payload.
+    pub fn has_payload(&self, host: usize, hash: ContentHash) -> bool {
+        self.hosts[host].disk.bytes(hash).is_some()
     }
 
     /// The durable record of a blob at a host.

@@ -61,6 +61,7 @@ impl World {
             | Request::Pin(_)
             | Request::Submit(_)
             | Request::Barrier(_)
+            | Request::Garbage(_)
             | Request::Freeze(_)
             | Request::Log(_) => return,
         }
@@ -103,7 +104,13 @@ impl World {
                 | LogAnswer::Busy
                 | LogAnswer::Elsewhere(_) => return,
             },
-            Answer::Taken(_) | Answer::Grants(_) | Answer::Pin(_) | Answer::Submitted(_) | Answer::Barrier(_) | Answer::Frozen(_) => return,
+            Answer::Taken(_)
+            | Answer::Grants(_)
+            | Answer::Pin(_)
+            | Answer::Submitted(_)
+            | Answer::Barrier(_)
+            | Answer::Garbage(_)
+            | Answer::Frozen(_) => return,
         }
         self.acted(FaultKind::Liar);
     }

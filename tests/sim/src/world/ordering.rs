@@ -2,6 +2,7 @@
 //!
 //! 1. The newest decided version of each blob has its bytes on two disks, less those that were lost since its request
 //!    began. One disk is enough where there was one voter or `copies` was 1, unless the answer has promised two.
+//!    A copy has the disks of its source.
 //! 2. That holds only while no node has left the version's log, because a node drops its pins when it does.
 //! 3. When the network is at rest, no pin is left and every tail is within its bound.
 
@@ -23,7 +24,8 @@ use crate::transcript;
 struct Newest {
     founding: Founding,
     version: Version,
-    /// When its request began.
+    is_copy: bool,
+    /// When its request began, or that of the upload from which it was copied.
     since: u64,
     /// How many disks must have its bytes.
     disks: usize,
@@ -61,6 +63,9 @@ impl World {
                     .on_founded(founding.writer_id(host.network), || strong.map(|(key, record)| (key.blob, record.clone())).collect());
                 // The log that the host leaves may still decide these writes.
                 platter.pinned().for_each(|hash| self.checker.endanger(hash));
+                // Its new log may delete the source of a copy that it has never heard of.
+                let copies = self.ordering.newest.values().filter(|newest| newest.is_copy && platter.log().founding().is_some());
+                copies.filter_map(Newest::hash).for_each(|hash| self.checker.endanger(hash));
             } else if let LogChange::Accept(slot, accepted) = change {
                 accepted.batch.outcomes().into_iter().for_each(|outcomes| self.checker.on_proposed(*slot, outcomes));
             } else if let LogChange::Decide(_, batch, epoch) = change
@@ -97,7 +102,13 @@ impl World {
         self.checker.on_chosen(founding.writer_id(self.hosts[number].network), slot, &outcomes);
         for (outcome, version) in outcomes.versions() {
             let Some(request) = self.checker.request(outcome.request) else { continue };
-            let newest = Newest { founding, version: version.clone(), since: request.began, disks: request.disks.min(voters) };
+            let source = request.source.and_then(|source| self.ordering.newest.get(&source.blob));
+            let (since, disks) = source.map_or((request.began, request.disks.min(voters)), |source| (source.since, source.disks));
+            let newest = Newest { founding, version: version.clone(), is_copy: source.is_some(), since, disks };
+            self.coverage.copies += u64::from(newest.is_copy);
+            if let Some(hash) = newest.hash().filter(|_| newest.is_copy && self.quorums.was_left(founding)) {
+                self.checker.endanger(hash);
+            }
             self.ordering.newest.insert(outcome.request.blob, newest);
             self.check_bytes(outcome.request.blob);
         }

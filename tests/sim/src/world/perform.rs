@@ -164,11 +164,11 @@ impl World {
             pinned = Some(restored.hash);
         }
         self.hosts[number].clients.insert(call, pinned);
-        let (condition, disks) = (wish.write.condition.clone(), self.disks_promised(number));
+        let (condition, source, disks) = (wish.write.condition.clone(), wish.write.source.as_deref().copied(), self.disks_promised(number));
         let named = wish.write.blob.and_then(|blob| RequestId::of(blob, &wish.write));
         let out = self.handle(number, Input::Command(call, Command::Write(wish.write)));
         if let Some((id, content)) = named.or_else(|| self.hosts[number].core.as_ref()?.request_of(call)).zip(writing.content.clone()) {
-            self.checker.on_attempt(id, checker::Request { host: number, content, condition, began: self.now, disks });
+            self.checker.on_attempt(id, checker::Request { host: number, content, condition, source, began: self.now, disks });
             self.promises.insert(call, Promise::Ordered(id));
         }
         self.perform_all(number, out, Some(&writing));

@@ -20,8 +20,9 @@ use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, Retention};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::Kind;
-use gossip_cdn_protocol::{Command, ContentHash, Reply, Version, WallTime};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Reply, Version, WallTime};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 
@@ -131,6 +132,43 @@ impl World {
         self.check_versions(0, &clients);
     }
 
+    /// The old side of a recovery overwrites a version. The new side hears of that, but not of the archived record.
+    pub(crate) fn overwrite_on_the_losing_side(&mut self) {
+        self.make_versioned_bucket();
+        let (mut clients, first) = (Clients::default(), STRONG[0].put(0, 1));
+        let hash = first.hash();
+        clients.waiting.extend(self.write(0, first).map(|call| (call, 0, hash, false)));
+        self.watch_versions(&mut clients, SECOND);
+        let cut = self.split([2]);
+        self.run_for(Duration::from_secs(10));
+        self.recover(2);
+        self.run_for(Duration::from_secs(5));
+        self.write_and_wait(0, STRONG[0].put(0, 2));
+        self.deafen(2);
+        self.mend(cut);
+        self.run_for(Duration::from_secs(40));
+        self.ask(0, Command::MakeVisible(STRONG[0].keys[0]));
+        self.watch_versions(&mut clients, 10 * SECOND);
+    }
+
+    /// A version is restored and then destroyed. One host hears by gossip only of the second step.
+    pub(crate) fn restore_and_destroy(&mut self) {
+        self.make_versioned_bucket();
+        let (mut clients, first) = (Clients::default(), STRONG[0].put(0, 1));
+        let hash = first.hash();
+        let Some(Ok(written)) = self.write_and_wait(0, first) else { panic!("the first write has failed") };
+        let id = ObjectVersionId::Stamp(written.version.stamp);
+        self.write_and_wait(0, STRONG[0].put(0, 2));
+        self.run_for(Duration::from_secs(10));
+        self.hold(2, Kind::Log);
+        self.deafen(2);
+        clients.waiting.extend(self.write(0, edit(0, Action::Revert(id), Clearance::default())).map(|call| (call, 0, hash, false)));
+        self.watch_versions(&mut clients, SECOND);
+        self.write_and_wait(0, edit(0, Action::Destroy(id), Clearance::default()));
+        self.ask(0, Command::MakeVisible(BlobId::of_archived(OwnerId::FOUNDER, STRONG[0].name, KEYS[0], id)));
+        self.watch_versions(&mut clients, 3 * SECOND);
+    }
+
     fn make_versioned_bucket(&mut self) {
         self.expect_derived_versions();
         self.founds(0);
@@ -208,8 +246,10 @@ impl World {
                 clients.holds.extend(call.filter(|_| is_hold).map(|call| (call, key, version.id)));
                 return;
             }
-            // A revert to a version that is being destroyed may find that a disk has dropped its bytes already.
-            (4, Some(version)) if version.is_locked => (edit(key, Action::Revert(version.id), Clearance::default()), version.hash, false),
+            // The other side of a recovery may destroy a version that is not locked, and drop its bytes.
+            (4, Some(version)) if version.is_locked || !self.has_recovered() => {
+                (edit(key, Action::Revert(version.id), Clearance::default()), version.hash, false)
+            }
             (5, _) => (edit(key, Action::Mark, Clearance::default()), None, false),
             (6, _) => (STRONG[0].delete(key), None, false),
             (roll, _) => {
