@@ -214,8 +214,10 @@ impl Checker {
         if attempts.verdicts.iter().any(|earlier| earlier.repeated() == *verdict) {
             return Ok(());
         }
+        // A lack of room passes, so it answers only the attempts of its own period.
+        let periods = if attempts.verdicts.last() == Some(&Verdict::Rejected(Rejection::NoRoom)) { 1 } else { 2 };
         attempts.verdicts.push(verdict.clone());
-        if attempts.verdicts.len() > attempts.made || before.is_some_and(|(of, earlier)| of == log_id && period < earlier + 2) {
+        if attempts.verdicts.len() > attempts.made || before.is_some_and(|(of, earlier)| of == log_id && period < earlier + periods) {
             return Err("judges a request a second time");
         }
         if !attempts.is_accounted_for() {
