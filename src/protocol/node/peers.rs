@@ -259,13 +259,18 @@ impl<S: Store> Node<S> {
     fn on_address_taken(&mut self, now: Now, purpose: &Purpose, peer: NodeId, found: NodeId, out: &mut Outbox) -> CallError {
         // Two homes may use the same private address. If either end is hidden, this only means that there is no direct route.
         let has_relays = |id| self.membership.member(id).is_some_and(|member| !member.relays().is_empty());
-        if matches!(purpose, Purpose::Callback(..)) || has_relays(peer) || has_relays(self.id()) {
+        if matches!(purpose, Purpose::Callback(..)) || has_relays(peer) {
             return CallError::Unreachable;
         }
+        let is_hidden = has_relays(self.id());
         // In a closed network it may be the same node with a new key, which it shows when it is asked for its members.
+        // A hidden node asks too, because no member can call it to tell it so.
         let may_be_it = self.member_with(found).ok().is_none_or(|found| found == peer);
         if let Some(target) = self.membership.target(peer).filter(|_| may_be_it) {
             self.introduce(target.address, None, out);
+            return CallError::Unreachable;
+        }
+        if is_hidden {
             return CallError::Unreachable;
         }
         let struck = self.membership.on_address_taken(peer, now.instant);

@@ -42,3 +42,16 @@ fn a_relay_joins_only_members_and_opens_none_of_the_clients_apis() {
         assert!(answer.problem(403).contains("only requests between members"), "{method} {path}");
     }
 }
+
+#[test]
+fn a_hidden_node_finds_its_relay_again_if_that_took_a_new_key_while_it_was_away() {
+    let mut relay = Node::locked();
+    let mut hidden = relay.add_member(&["--advertise", NOWHERE]);
+    eventually("it has a relay", || hidden.status()["reachability"] == "relayed");
+    hidden.server.terminate();
+    relay.server.terminate();
+    relay.restart_with(&["--new-key"]);
+    relay.upload("news.txt", b"news");
+    hidden.restart_with(&["--advertise", NOWHERE]);
+    eventually("it has caught up", || hidden.root() == relay.root());
+}

@@ -31,6 +31,8 @@ fn after_the_secret_is_replaced_a_stolen_folder_neither_joins_nor_reads() {
     let (mut nodes, new) = (old.start_all(), Peers { secret: new_secret(), ..old.clone() });
     let (key, ids) = (nodes[0].issue(&["admin"]), Vec::from_iter(nodes.iter().map(|node| node.id().to_owned())));
     assert_eq!(nodes[0].write("/app/before", b"before").status, 201);
+    // A callback that fails during the founding hides a member for a while. The thief would not ask it for its new key.
+    eventually("no member has relays", || !nodes[2].read("/members").text().contains("relays"));
     nodes[2].server.terminate();
     assert!(Command::new("cp").arg("-a").args([&nodes[2].data, loot.path()]).status().unwrap().success());
     nodes[2].restart();
