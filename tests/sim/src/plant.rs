@@ -137,10 +137,11 @@ impl Plant {
     }
 
     /// The first seed that notices the bug, and the failure; `None` if [`ENOUGH`] seeds do not notice it. A bug that has
-    /// a trap of its own must fall into that, which counts as one seed.
+    /// a trap of its own must fall into that.
     pub fn caught(self) -> Option<(u64, String)> {
         if let Some(trap) = TRAPS.iter().find(|trap| trap.plant == self) {
-            return Some((1, trap.spring(true, false).failure?));
+            let outcome = trap.spring(true, false);
+            return Some((outcome.seed, outcome.failure?));
         }
         let is_among = |bugs: &[Bug]| self.of_core().is_some_and(|bug| bugs.contains(&bug));
         if is_among(&purges::BUGS) {

@@ -19,6 +19,8 @@ use crate::report::{Outcome, run};
 use crate::world::{Again, Settings, Unsynced, World};
 
 const SECOND: Duration = Duration::from_secs(1);
+/// Most seeds in which a trap must catch its bug.
+const SEEDS: u64 = 10;
 
 /// Periods of a fifth of a second, and no more of a tail than the rules demand.
 pub const BRIEF: Retention =
@@ -68,10 +70,13 @@ pub const TRAPS: [Trap; 31] = [
 ];
 
 impl Trap {
-    /// Runs the scenario, with its bug or without.
+    /// Runs the scenario, with its bug or without. One with random steps may miss its bug, so it gets a few seeds.
     pub fn spring(self, is_planted: bool, trace: bool) -> Outcome {
         let settings = Settings { plant: is_planted.then_some(self.plant), trace, ..Settings::default() };
-        run(1, World::new(1, settings, |_| Plan::calm()), self.script)
+        let attempt = |seed| run(seed, World::new(seed, settings.clone(), |_| Plan::calm()), self.script);
+        let is_noticed = |outcome: &Outcome| outcome.failure.as_ref().is_some_and(|failure| !failure.starts_with("invalid"));
+        let seeds = if is_planted { SEEDS } else { 0 };
+        (1..=seeds).map(attempt).find(is_noticed).unwrap_or_else(|| attempt(1))
     }
 }
 
