@@ -128,6 +128,8 @@ bugs! {
     NoNames = "no-names",
     /// The coordinator judges a request without the earlier outcomes of the same slot.
     BatchUnseen = "batch-unseen",
+    /// The coordinator rejects a request because of a plain write that is not durable.
+    RejectedEarly = "rejected-early",
     /// The stamp of an ordered write depends on the coordinator's time alone.
     StampOfClock = "stamp-of-clock",
     /// The coordinator refuses its own clients' requests without a slot.

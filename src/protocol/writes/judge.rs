@@ -11,6 +11,7 @@
 //! 4. It judges nothing while it measures the network's time, which takes one round trip.
 //! 5. A request that meets a conflict in a bucket with versioning gives its turn to the resolution, and stays queued.
 //! 6. A copy has no pin, so it succeeds only while the very version that it was made from is live.
+//! 7. A rejection waits while a plain write of its key is not durable here. A crash could undo the reason otherwise.
 
 mod versioning;
 
@@ -94,6 +95,9 @@ pub(super) fn next_slot(
             break;
         }
         let outcomes = judge.outcomes(cx, queued, slot.period)?;
+        if outcomes.iter().any(|outcome| is_premature(cx, outcome)) {
+            continue;
+        }
         void.extend(outcomes.is_empty().then_some(request.id));
         for outcome in outcomes {
             bytes += outcome.weight();
@@ -104,6 +108,15 @@ pub(super) fn next_slot(
     let is_needed = queue.wants_slot(cx.log.decided()) || !void.is_empty() && slot.period > cx.log.tail().period();
     void.into_iter().for_each(|id| queue.remove(id));
     Ok((is_needed || !slot.list.is_empty()).then_some(slot))
+}
+
+/// Whether an outcome is a rejection that may rest on a version which is not durable. An only voter's slot reaches the
+/// disk after that version.
+fn is_premature(cx: &Context<'_, impl Store>, outcome: &Outcome) -> bool {
+    matches!(outcome.verdict, Verdict::Rejected(_))
+        && !cx.log.is_only_voter()
+        && cx.records.own_change(cx.records.key(outcome.request.blob)).is_some()
+        && !is_planted(Bug::RejectedEarly)
 }
 
 impl Judge {
