@@ -34,8 +34,8 @@ enum Keeper {
 }
 
 impl Kept {
-    pub(crate) fn here(stored: Stored) -> Self {
-        Self { extent: stored.block().into(), sha256: None, most_copies: usize::MAX, keeper: Keeper::Here(stored) }
+    pub(crate) fn here(extent: Extent, stored: Stored) -> Self {
+        Self { extent, sha256: None, most_copies: usize::MAX, keeper: Keeper::Here(stored) }
     }
 
     pub(crate) fn in_parts(extent: Extent, parts: Arc<Parts>, most_copies: usize) -> Self {
@@ -78,8 +78,8 @@ impl Blocks {
     /// Keeps the bytes of an existing file for another write, whatever happens to that file. They pass through this node
     /// block by block, like an upload, but blocks that are here are not read.
     pub async fn keep(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
-        if extent.list.is_empty() {
-            return Ok(Kept::here(self.fetch(Block { hash: extent.hash, size: extent.size }).await?));
+        if let Some(segment) = extent.only_segment() {
+            return Ok(Kept::here(extent.clone(), self.fetch(segment.block).await?));
         }
         self.keep_in_parts(extent, target).await
     }
@@ -87,8 +87,8 @@ impl Blocks {
     /// The same, but even a single block gets a part. So the write has sources, and can name further ones.
     pub async fn keep_in_parts(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
         let mut parts = self.part_writer(target)?;
-        for block in extent.blocks() {
-            parts.add(self.fetch(block).await?).await?;
+        for segment in extent.segments() {
+            parts.add(segment, self.fetch(segment.block).await?).await?;
         }
         Ok(Kept { extent: extent.clone(), ..parts.finish().await? })
     }

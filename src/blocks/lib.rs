@@ -9,12 +9,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `receiver` | cuts an upload into blocks while it arrives |
+//! | `compression` | the format of compressed blocks |
 //! | `parts` | writes blocks as parts, and removes those afterwards |
 //! | `kept` | bytes that a write may name, and how existing ones are kept for a copy |
 //! | `room` | waiting for room that other nodes or the remote tier are about to make |
 //! | `copies` | counts the copies of files |
 //! | `read` | opens and streams files |
 
+mod compression;
 mod copies;
 mod kept;
 mod parts;

@@ -11,12 +11,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::io::{Write, WriteError};
 use gossip_cdn_protocol::model::blocks::upload::{Heir, UploadId, UploadPart};
-use gossip_cdn_protocol::model::blocks::{Extent, MAX_BLOCKS};
+use gossip_cdn_protocol::model::blocks::{Extent, MAX_BLOCKS, Segment};
 use gossip_cdn_protocol::model::condition::{Change, Rejection};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::wire::Ack;
-use gossip_cdn_protocol::{BlobId, Block, Payload};
+use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_store::Stored;
 use tokio::sync::oneshot;
 
@@ -39,7 +39,7 @@ pub(crate) struct Parts {
 /// Writes parts, a few at a time.
 pub(crate) struct PartWriter {
     parts: Arc<Parts>,
-    written: Vec<Block>,
+    written: Vec<Segment>,
     /// Each gives the number of its copies.
     in_flight: VecDeque<oneshot::Receiver<Result<usize, Error>>>,
     wanted: Option<Copies>,
@@ -113,16 +113,17 @@ impl PartWriter {
     }
 
     /// Begins to write the next block. Waits while too many are under way.
-    pub(crate) async fn add(&mut self, stored: Stored) -> Result<(), Error> {
+    pub(crate) async fn add(&mut self, segment: Segment, stored: Stored) -> Result<(), Error> {
         let number = u16::try_from(self.count() + 1).ok().filter(|_| self.count() < MAX_BLOCKS).ok_or(Error::TooManyBlocks)?;
         self.wait_until(IN_FLIGHT - 1).await?;
-        let (parts, block) = (Arc::clone(&self.parts), stored.block());
+        let parts = Arc::clone(&self.parts);
         let kind = PayloadKind::Part(UploadPart { upload: parts.id, number, target: parts.target, multipart: None }.into());
-        let write = Write::new(Some(parts.id.part(parts.owner, number)), Change::Put(Payload::new(block.into(), String::new(), kind)));
+        let write =
+            Write::new(Some(parts.id.part(parts.owner, number)), Change::Put(Payload::new(Extent::join([segment])?, String::new(), kind)));
         // The file has no more copies than any of its blocks, so waiting for more would only take time.
         let wanted = self.wanted.map(|copies| Copies { wanted: copies.wanted.min(self.copies), ..copies });
         self.in_flight.push_back(self.parts.blocks.tasks.spawn(async move { parts.blocks.write_part(write, stored, wanted).await }));
-        self.written.push(block);
+        self.written.push(segment);
         Ok(())
     }
 

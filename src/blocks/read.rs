@@ -13,11 +13,13 @@
 //! |---|---|
 //! | `open` | one block, from this node's store or on its way there |
 //! | `stream` | the chunks of one block |
+//! | `plain` | the same, decompressed |
 //! | `sequence` | the blocks of a file, one after the other |
 //! | `demand` | when ranges of a block justify fetching all of it |
 
 mod demand;
 mod open;
+mod plain;
 mod sequence;
 mod stream;
 
@@ -28,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use gossip_cdn_protocol::model::blocks::Extent;
+use gossip_cdn_protocol::model::blocks::{Extent, Segment};
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{Block, Member, NodeId};
@@ -72,7 +74,7 @@ pub struct File {
 pub struct Opened {
     /// The block with the first bytes that were asked for.
     source: Source,
-    /// The others, if there are any.
+    /// The others, unless the file is one plain block.
     sequence: Option<Box<Sequence>>,
     /// Whether the bytes were here before the request.
     pub is_hit: bool,
@@ -90,47 +92,52 @@ impl Reader {
 
     /// Opens a file, to read `range` first. `view` is the store as of the commit that had its record.
     pub async fn open(&self, file: File, view: Option<ReadView>, range: &Range<u64>) -> Result<Opened, Error> {
-        let (sequence, block, range) = Sequence::begin(self, &file, range);
+        let (sequence, segment @ Segment { block, .. }, range) = Sequence::begin(self, &file, range);
         let here = view.map_or_else(|| self.blocks().store.payload(block.hash), |view| view.payload(block.hash))?;
-        Opened::with(self.open_block(Missing::new(block, file.key), file.writer, here, &range).await?, sequence)
+        Opened::with(self.open_block(&file, segment, here, &range).await?, sequence)
     }
 
     /// The same, but its first block is passed on from one of these nodes. They may have it although no record names it.
     pub async fn open_at(&self, file: File, holders: Vec<Member>, range: &Range<u64>) -> Result<Opened, Error> {
-        let (sequence, block, range) = Sequence::begin(self, &file, range);
-        Opened::with(self.pass_on(block, holders, &range).await?, sequence)
+        let (sequence, segment, range) = Sequence::begin(self, &file, range);
+        Opened::with(self.pass_on(segment, holders, &range).await?, sequence)
     }
 
-    async fn open_block(&self, missing: Missing, writer: NodeId, here: Option<PayloadReader>, range: &Range<u64>) -> Result<Opened, Error> {
-        let (blocks, block) = (self.blocks(), Block { hash: missing.hash, size: missing.size });
+    async fn open_block(&self, file: &File, segment: Segment, here: Option<PayloadReader>, range: &Range<u64>) -> Result<Opened, Error> {
+        let blocks = self.blocks();
+        let missing = Missing::new(segment.block, file.key);
+        let start = plain::first_needed(segment, range).start;
         if here.is_none()
-            && let Some(keepers) = blocks.driver.likely_holders(block.hash, block.size, writer).await?
+            && let Some(keepers) = blocks.driver.likely_holders(missing.hash, missing.size, file.writer).await?
         {
-            if self.is_to_be_cached(block, range)
-                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, blocks.open(missing.clone(), None, range.start)).await
+            if self.is_to_be_cached(segment, range)
+                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, blocks.open(missing.clone(), None, start)).await
             {
                 return Ok(opened);
             }
-            if let Ok(opened) = self.pass_on(block, keepers, range).await {
+            if let Ok(opened) = self.pass_on(segment, keepers, range).await {
                 return Ok(opened);
             }
         }
-        match blocks.open(missing, here, range.start).await {
-            Err(Error::NoRoom) => self.pass_on(block, self.live_members().await?, range).await,
-            Err(error @ Error::RemoteTierUnavailable) => self.pass_on(block, self.live_members().await?, range).await.or(Err(error)),
+        match blocks.open(missing, here, start).await {
+            Err(Error::NoRoom) => self.pass_on(segment, self.live_members().await?, range).await,
+            Err(error @ Error::RemoteTierUnavailable) => self.pass_on(segment, self.live_members().await?, range).await.or(Err(error)),
             opened => opened,
         }
     }
 
     /// Counts a read of a missing block, and returns whether to fetch all of it.
-    pub fn is_to_be_cached(&self, block: Block, range: &Range<u64>) -> bool {
+    pub fn is_to_be_cached(&self, segment: Segment, range: &Range<u64>) -> bool {
         let Blocks { store, demand, .. } = self.blocks();
-        store.may_cache(block.size) && (store.is_arriving(block.hash) || demand.justifies_fetch(block, range))
+        store.may_cache(segment.block.size) && (store.is_arriving(segment.block.hash) || demand.justifies_fetch(segment, range))
     }
 
     /// Opens a block at other nodes. Reads the first bytes of `range`, because later errors cannot be reported.
-    async fn pass_on(&self, block: Block, holders: Vec<Member>, range: &Range<u64>) -> Result<Opened, Error> {
-        RemoteReader::open(self.remote(block, holders), range).await.map(Opened::elsewhere).map_err(|_| Error::NoHolder)
+    async fn pass_on(&self, segment: Segment, holders: Vec<Member>, range: &Range<u64>) -> Result<Opened, Error> {
+        RemoteReader::open(self.remote(segment.block, holders), &plain::first_needed(segment, range))
+            .await
+            .map(Opened::elsewhere)
+            .map_err(|_| Error::NoHolder)
     }
 
     /// A block that those nodes may hold.
@@ -150,7 +157,7 @@ impl Reader {
 }
 
 impl Opened {
-    /// A file of one block that is passed on from other nodes.
+    /// A file of one plain block that is passed on from other nodes.
     pub fn elsewhere(reader: RemoteReader) -> Self {
         Self { source: Source::Elsewhere(Box::new(reader)), sequence: None, is_hit: false }
     }

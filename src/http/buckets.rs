@@ -65,6 +65,8 @@ pub(crate) struct BucketChange {
     max_retention: Option<String>,
     /// Whether a key that may upload may also make its objects public, with the ACL `public-read`.
     public_uploads: Option<bool>,
+    /// Whether new objects are compressed on disk, if that saves space. Clients read the same bytes either way.
+    compression: Option<bool>,
     /// Only check the values, and change nothing.
     dry_run: Option<bool>,
     /// The consistency mode. Only an empty bucket can become strong.
@@ -207,6 +209,7 @@ impl BucketChange {
             return invalid("The bucket's policy makes this prefix public. Change the policy, or make the whole bucket private.");
         }
         config.allows_public_uploads = self.public_uploads.unwrap_or(config.allows_public_uploads);
+        config.is_uncompressed = self.compression.map_or(config.is_uncompressed, |is_on| !is_on);
         self.keep_versions.as_deref().map_or(Ok(()), |text| versions::keep(config, text))?;
         if let Some(text) = &self.max_retention {
             config.max_retention_days = versions::max_retention(text)?;
@@ -261,6 +264,7 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         public: bucket.config.is_public(""),
         listable: bucket.config.is_listable || bucket.config.may_all_list(""),
         public_uploads: bucket.config.allows_public_uploads,
+        compression: !bucket.config.is_uncompressed,
         site: bucket.config.has_releases(),
         site_names: service.sites.domains_of(&bucket.name),
         site_origins: origins.filter_map(|origin| Some(origin.urls.first()?.trim_end_matches('/').to_owned())).collect(),

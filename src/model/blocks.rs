@@ -3,6 +3,9 @@
 //! A **block** is what a store keeps and what nodes send each other, named by the BLAKE3 hash of its bytes. A small
 //! file is one block. The version of a larger one lists its blocks, so a node learns which ones it needs in the same
 //! commit as the record.
+//!
+//! A block may be compressed (proposal 0062). It is still named by its stored bytes, and only its [`Segment`] in the
+//! list knows the plain ones. The size and the hash of a file are those of its plain bytes.
 
 pub mod upload;
 
@@ -29,6 +32,8 @@ const BLOCKS_OF_ONE_SIZE: usize = 2048;
 const MAX_DOUBLINGS: usize = 6;
 /// The bytes of a packed block: its hash, and its size as a big-endian number.
 const PACKED: usize = 32 + 4;
+/// Set in the packed size of a compressed block. The hash and the size of its plain bytes follow it.
+const COMPRESSED: u64 = 1 << 31;
 
 /// One block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,11 +44,21 @@ pub struct Block {
     pub size: u64,
 }
 
-/// The blocks of a file that has several, in their order. Its text is the base64 of the packed blocks.
+/// The bytes of a file that one block holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Segment {
+    /// The block, as it is stored.
+    pub block: Block,
+    /// The hash and the size of the bytes that a client reads. They differ from the block's if that is compressed.
+    pub plain: Block,
+}
+
+/// The segments of a file, in their order. Its text is the base64 of the packed blocks.
 ///
-/// It is empty for a file of one block. Otherwise it has 2 to [`MAX_BLOCKS`] blocks, each of 1 to [`u32::MAX`] bytes.
+/// It is empty for a file of one plain block. Otherwise it has at most [`MAX_BLOCKS`] segments, each of at least one
+/// byte and less than 2 GiB. A compressed block exceeds its plain bytes by at most a thousandth.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct BlockList(Option<Arc<[Block]>>);
+pub struct BlockList(Option<Arc<[Segment]>>);
 
 /// The bytes of a file, without its name or its type.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,13 +67,13 @@ pub struct Extent {
     pub hash: ContentHash,
     /// The length in bytes.
     pub size: u64,
-    /// The blocks, if there are several.
+    /// The blocks, unless the file is one plain block.
     pub list: BlockList,
 }
 
 /// The blocks do not fit into a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a file may have at most {MAX_BLOCKS} blocks, each of less than 4 GiB")]
+#[error("a file may have at most {MAX_BLOCKS} blocks, each of less than 2 GiB")]
 pub struct TooManyBlocks;
 
 /// How an upload is cut into blocks.
@@ -81,81 +96,136 @@ impl Cutting {
     }
 }
 
-impl BlockList {
-    fn new(blocks: Vec<Block>) -> Option<Self> {
-        let fits = |block: &Block| (1..=u32::MAX.into()).contains(&block.size);
-        ((2..=MAX_BLOCKS).contains(&blocks.len()) && blocks.iter().all(fits)).then(|| Self(Some(blocks.into())))
+impl Segment {
+    /// Whether its block must be decompressed for a client.
+    pub fn is_compressed(&self) -> bool {
+        self.block != self.plain
     }
 
-    /// The blocks.
-    pub fn as_slice(&self) -> &[Block] {
+    /// Quotas count plain bytes, so a block must not be able to hide much more than those.
+    fn is_valid(&self) -> bool {
+        (1..COMPRESSED).contains(&self.plain.size)
+            && (1..COMPRESSED).contains(&self.block.size)
+            && self.block.size <= self.plain.size + self.plain.size / 1000
+    }
+}
+
+impl From<Block> for Segment {
+    fn from(block: Block) -> Self {
+        Self { block, plain: block }
+    }
+}
+
+impl BlockList {
+    fn new(segments: Vec<Segment>) -> Option<Self> {
+        let is_needed = segments.len() > 1 || segments.iter().any(Segment::is_compressed);
+        (is_needed && segments.len() <= MAX_BLOCKS && segments.iter().all(Segment::is_valid)).then(|| Self(Some(segments.into())))
+    }
+
+    /// The segments.
+    pub fn as_slice(&self) -> &[Segment] {
         self.0.as_deref().unwrap_or_default()
     }
 
-    /// Whether its file is one block.
+    /// Whether its file is one plain block.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The blocks of a file with this list, that hash and that size.
-    pub fn or_whole(&self, hash: ContentHash, size: u64) -> impl DoubleEndedIterator<Item = Block> + Clone {
-        self.is_empty().then_some(Block { hash, size }).into_iter().chain(self.as_slice().iter().copied())
+    /// The segments of a file with this list, that hash and that size.
+    pub fn or_whole(&self, hash: ContentHash, size: u64) -> impl DoubleEndedIterator<Item = Segment> + Clone {
+        self.is_empty().then(|| Block { hash, size }.into()).into_iter().chain(self.as_slice().iter().copied())
+    }
+
+    /// The segment of such a file, if it has only one.
+    pub fn only(&self, hash: ContentHash, size: u64) -> Option<Segment> {
+        self.or_whole(hash, size).next().filter(|_| self.as_slice().len() <= 1)
     }
 
     /// The list in binary.
     pub fn pack(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.as_slice().len() * PACKED);
-        for Block { hash, size } in self.as_slice() {
-            bytes.extend_from_slice(&hash.0);
-            bytes.extend_from_slice(&size.to_be_bytes()[4..]);
-        }
-        bytes
+        let entries = |segment: &Segment| {
+            let marked = Block { size: segment.block.size | COMPRESSED, ..segment.block };
+            segment.is_compressed().then_some(marked).into_iter().chain([segment.plain])
+        };
+        pack(self.as_slice().iter().flat_map(entries))
     }
 
     /// The list that [`Self::pack`] has made these bytes of; `None` if it is empty or invalid.
     pub fn unpack(bytes: &[u8]) -> Option<Self> {
         let (entries, []) = bytes.as_chunks::<PACKED>() else { return None };
-        let block = |entry: &[u8; PACKED]| {
+        let mut segments = Vec::with_capacity(entries.len());
+        let mut entries = entries.iter().filter_map(|entry| {
             Some(Block { hash: ContentHash(*entry.first_chunk()?), size: u32::from_be_bytes(*entry.last_chunk()?).into() })
-        };
-        Self::new(entries.iter().map(block).collect::<Option<_>>()?)
+        });
+        while let Some(entry) = entries.next() {
+            segments.push(match entry.size.checked_sub(COMPRESSED) {
+                Some(size) => Segment { block: Block { size, ..entry }, plain: entries.next()? },
+                None => entry.into(),
+            });
+        }
+        Self::new(segments)
     }
 
     /// A hash of the list. It differs from the hash of any block.
     pub fn hash(&self) -> ContentHash {
-        ContentHash(blake3::derive_key("gossip-cdn 2026 a list of blocks", &self.pack()))
+        hash_of_list(&self.pack())
     }
 
     /// The length of its text.
     pub fn text_size(&self) -> usize {
-        self.as_slice().len() * PACKED / 3 * 4
+        let compressed = self.as_slice().iter().filter(|segment| segment.is_compressed()).count();
+        (self.as_slice().len() + compressed) * PACKED / 3 * 4
     }
 }
 
+fn pack(entries: impl Iterator<Item = Block>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for Block { hash, size } in entries {
+        bytes.extend_from_slice(&hash.0);
+        bytes.extend_from_slice(&size.to_be_bytes()[4..]);
+    }
+    bytes
+}
+
+fn hash_of_list(packed: &[u8]) -> ContentHash {
+    ContentHash(blake3::derive_key("gossip-cdn 2026 a list of blocks", packed))
+}
+
 impl Extent {
-    /// The file that consists of these blocks. Empty ones are left out, unless the file is empty.
-    pub fn join(blocks: impl IntoIterator<Item = Block>) -> Result<Self, TooManyBlocks> {
-        let blocks: Vec<Block> = blocks.into_iter().filter(|block| block.size > 0).collect();
-        match blocks[..] {
-            [] => Ok(Block { hash: ContentHash::of(b""), size: 0 }.into()),
-            [only] => Ok(only.into()),
-            _ => {
-                let list = BlockList::new(blocks).ok_or(TooManyBlocks)?;
-                Ok(Self { hash: list.hash(), size: list.as_slice().iter().map(|block| block.size).sum(), list })
-            }
-        }
+    /// The file that consists of these segments or plain blocks. Empty ones are left out, unless the file is empty.
+    pub fn join(segments: impl IntoIterator<Item = impl Into<Segment>>) -> Result<Self, TooManyBlocks> {
+        let segments: Vec<Segment> = segments.into_iter().map(Into::into).filter(|segment| segment.plain.size > 0).collect();
+        let hash = match segments[..] {
+            [] => return Ok(Block { hash: ContentHash::of(b""), size: 0 }.into()),
+            [only] if !only.is_compressed() => return Ok(only.block.into()),
+            [only] => only.plain.hash,
+            _ => hash_of_list(&pack(segments.iter().map(|segment| segment.plain))),
+        };
+        let list = BlockList::new(segments).ok_or(TooManyBlocks)?;
+        Ok(Self { hash, size: list.as_slice().iter().map(|segment| segment.plain.size).sum(), list })
     }
 
-    /// Its blocks, in their order.
-    pub fn blocks(&self) -> impl DoubleEndedIterator<Item = Block> + Clone {
+    /// Its segments, in their order.
+    pub fn segments(&self) -> impl DoubleEndedIterator<Item = Segment> + Clone {
         self.list.or_whole(self.hash, self.size)
     }
 
-    /// The blocks that a range of its bytes touches, each with its own range in the file.
-    pub fn blocks_in(&self, wanted: Range<u64>) -> impl Iterator<Item = (Block, Range<u64>)> {
-        let placed = self.blocks().scan(0, |end, block| {
-            *end += block.size;
-            Some((block, *end - block.size..*end))
+    /// Its segment, if it has only one.
+    pub fn only_segment(&self) -> Option<Segment> {
+        self.list.only(self.hash, self.size)
+    }
+
+    /// Its blocks as they are stored, in their order.
+    pub fn blocks(&self) -> impl DoubleEndedIterator<Item = Block> + Clone {
+        self.segments().map(|segment| segment.block)
+    }
+
+    /// The segments that a range of its bytes touches, each with its own range in the file.
+    pub fn segments_in(&self, wanted: Range<u64>) -> impl Iterator<Item = (Segment, Range<u64>)> {
+        let placed = self.segments().scan(0, |end, segment| {
+            *end += segment.plain.size;
+            Some((segment, *end - segment.plain.size..*end))
         });
         placed.skip_while(move |(_, range)| range.end <= wanted.start).take_while(move |(_, range)| range.start < wanted.end)
     }
@@ -193,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_list_reads_back_as_it_was_written() {
-        let list = Extent::join([block(1), block(u32::MAX.into()), block(1)]).unwrap().list;
+        let list = Extent::join([block(1), block((1 << 31) - 1), block(1)]).unwrap().list;
         assert_eq!(list.to_string().parse(), Ok(list.clone()));
         assert_eq!(list.to_string().len(), list.text_size());
         let packed = list.pack();
@@ -212,9 +282,29 @@ mod tests {
     }
 
     #[test]
+    fn compression_changes_neither_the_hash_nor_the_size_of_a_file() {
+        let compressed = Segment { block: block(3), plain: block(9) };
+        for segments in [vec![compressed], vec![block(5).into(), compressed, block(7).into()]] {
+            let plain = Extent::join(segments.iter().map(|segment| segment.plain)).unwrap();
+            let Extent { hash, size, list } = Extent::join(segments).unwrap();
+            assert_eq!((hash, size), (plain.hash, plain.size));
+            assert_eq!(list.to_string().len(), list.text_size());
+            assert_eq!(BlockList::unpack(&list.pack()), Some(list));
+        }
+    }
+
+    #[test]
+    fn a_compressed_block_needs_its_plain_bytes_and_cannot_be_much_larger() {
+        let packed = Extent::join([Segment { block: block(3), plain: block(9) }]).unwrap().list.pack();
+        assert_eq!(BlockList::unpack(&packed[..PACKED]), None);
+        assert_eq!(BlockList::unpack(&packed[..PACKED].repeat(2)), None);
+        assert_eq!(Extent::join([Segment { block: block(10), plain: block(9) }]), Err(TooManyBlocks));
+    }
+
+    #[test]
     fn a_range_touches_exactly_the_blocks_that_have_its_bytes() {
         let file = Extent::join([block(2), block(3), block(4)]).unwrap();
-        let starts = |wanted| Vec::from_iter(file.blocks_in(wanted).map(|(_, range)| range.start));
+        let starts = |wanted| Vec::from_iter(file.segments_in(wanted).map(|(_, range)| range.start));
         assert_eq!([starts(0..9), starts(2..5), starts(1..3), starts(8..9), starts(9..9)], [&[0, 2, 5][..], &[2], &[0, 2], &[5], &[]]);
     }
 

@@ -191,9 +191,10 @@ fn is_repeat(held: &Payload, new: &Payload) -> bool {
     keeps_expiry && without_attempt(held) == without_attempt(new)
 }
 
-/// Removes what differs between the attempts of a client: the multipart upload, the version id and the time of expiry.
+/// Removes what differs between the attempts of a client: the multipart upload, the version id, the time of expiry
+/// and the compression.
 fn without_attempt(payload: &Payload) -> Payload {
-    let mut payload = payload.clone();
+    let mut payload = Payload { list: Default::default(), ..payload.clone() };
     match &mut payload.kind {
         PayloadKind::Blob(blob) => blob.expires = None,
         PayloadKind::Part(_) => {}

@@ -26,6 +26,7 @@ use self::lock::Retention;
 use self::parts::{MAX_PARTS_BYTES, Part, Parts};
 use crate::blocks::upload::UploadId;
 use crate::bucket::MAX_CONFIG;
+use crate::bucket::site::RELEASE_PREFIX;
 use crate::ids::BlobId;
 use crate::owner::OwnerId;
 use crate::record::json::is_default;
@@ -174,6 +175,11 @@ impl Acl {
 }
 
 impl Object {
+    /// Whether its key is among those that sites use for their releases.
+    pub fn is_of_release(&self) -> bool {
+        self.key.starts_with(RELEASE_PREFIX)
+    }
+
     /// An object without headers.
     pub fn new(bucket: &str, key: &str) -> Self {
         Self { bucket: bucket.to_owned(), key: key.to_owned(), ..Self::default() }

@@ -28,7 +28,7 @@ use crate::version::{Content, Malformed, Payload, PayloadKind, Version, VersionI
 /// Largest record without its lists, in bytes of JSON. A node neither accepts a larger one nor makes one by merging.
 pub const MAX_BYTES: usize = 1 << 20;
 /// Most bytes of JSON in the lists of a record: see [`list_size`]. Two versions with the longest lists fit.
-pub const MAX_LIST_BYTES: usize = 2400 << 10;
+pub const MAX_LIST_BYTES: usize = 4200 << 10;
 /// Most live versions of a blob. A node neither reads more from outside nor makes more by merging, because it compares
 /// each with each. This many nodes may write one blob before they hear of each other.
 pub const MAX_VERSIONS: usize = 256;

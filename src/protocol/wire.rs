@@ -63,8 +63,9 @@ use crate::model::member::{Member, Suspicion};
 use crate::model::record::{Record, is_within_limits};
 use crate::model::version::Malformed;
 
-/// Largest body of a peer's message, in bytes: a page of records and the largest single record fit.
-pub const MAX_BODY: usize = 8 << 20;
+/// Largest body of a peer's message, in bytes: a page of records and the largest single record fit, and so does a
+/// slot with five versions that have the longest lists.
+pub const MAX_BODY: usize = 14 << 20;
 const _: () = assert!(crate::model::grant::ledger::MAX_SIZE + 1024 <= MAX_BODY, "a ledger and its envelope fit into a call");
 /// Most records in one message.
 pub const MAX_RECORDS: usize = 512;

@@ -61,7 +61,7 @@ async fn put_part(
     let (target, demand) = service.multipart.target_of(upload, number);
     let mut meter = service.blobs.quotas.meter(&author, announced, || Some(demand)).await?;
     let chunks = chunks.map(|chunk| Ok::<_, ApiError>(meter.take(intake.take(chunk)?)?));
-    let kept = service.blobs.receive(target, Shape::Part(announced), chunks).await?;
+    let kept = service.blobs.receive(target, Some(&upload.object), Shape::Part(announced), chunks).await?;
     let digests = intake.finish()?;
     service.multipart.add_part(&author, (upload, number), kept, digests.clone()).await?;
     Ok(digests)
@@ -127,7 +127,7 @@ fn uploaded_range(payload: &Payload, range: Range<u64>) -> Option<(Extent, Diges
         let (part, md5) = object.part_list().into_iter().zip(md5s).find(|(part, _)| part.range == range)?;
         Digests { md5: *md5, checksum: part.checksum }
     };
-    let extent = Extent::join(payload.extent().blocks_in(range.clone()).map(|(block, _)| block)).ok()?;
+    let extent = Extent::join(payload.extent().segments_in(range.clone()).map(|(segment, _)| segment)).ok()?;
     (extent.size == range.end - range.start).then_some((extent, digests))
 }
 

@@ -98,7 +98,7 @@ pub(super) async fn put(
     let quotas = &call.service.blobs.quotas;
     let mut meter = quotas.meter(&call.principal(), intake.announced, || Some(quotas.demand_of(&object))).await?;
     let chunks = chunks.map(|chunk| intake.take(meter.take(chunk?).map_err(ApiError::from)));
-    let kept = call.service.blobs.receive(target_of(call, &object)?, Shape::File, chunks).await?;
+    let kept = call.service.blobs.receive(target_of(call, &object)?, Some(&object), Shape::File, chunks).await?;
     let digests = intake.finish()?;
     object.etag = Some(hex(digests.md5));
     object.checksum.clone_from(&digests.checksum);

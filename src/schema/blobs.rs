@@ -129,7 +129,7 @@ pub struct LiveVersion {
     pub blocks: Vec<BlockResponse>,
 }
 
-/// One block of a file.
+/// One block of a file, as clients read it: without compression.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct BlockResponse {
     /// The BLAKE3 hash of its bytes, in hexadecimal.
@@ -225,7 +225,8 @@ impl LiveVersion {
             BlobResponse::of_version("", blob, live, now);
         let clock = live.clock.iter().map(|(node, stamp)| (node.to_string(), stamp.to_string())).collect();
         let (stamp, writer) = (live.stamp.to_string(), live.writer.to_string());
-        let listed = live.content.payload().into_iter().flat_map(|payload| payload.list.as_slice());
+        let listed = live.content.payload().filter(|payload| payload.only_block().is_none());
+        let listed = listed.into_iter().flat_map(|payload| payload.list.as_slice()).map(|segment| segment.plain);
         let blocks = listed.map(|block| BlockResponse { blake3: block.hash.to_string(), size: block.size }).collect();
         Self { version, clock, stamp, created, writer, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256, blocks }
     }

@@ -42,6 +42,8 @@ pub struct BucketResponse {
     pub listable: bool,
     /// Whether a key that may upload may also make its objects public.
     pub public_uploads: bool,
+    /// Whether new objects are compressed on disk, if that saves space. The files of a site never are.
+    pub compression: bool,
     /// For how long overwritten and deleted objects are kept: `off`, a number of days such as `30d`, or `forever`
     /// unless other lifecycle rules say otherwise.
     pub keep_versions: String,

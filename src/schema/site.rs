@@ -18,6 +18,7 @@ pub mod traffic;
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_model::bucket::site::RELEASE_PREFIX;
 use gossip_cdn_model::{ContentHash, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -145,7 +146,7 @@ impl Series {
     /// The prefix of all its keys.
     pub fn prefix(self) -> &'static str {
         match self {
-            Self::Releases => "-/",
+            Self::Releases => RELEASE_PREFIX,
             Self::Previews => "-/previews/",
         }
     }

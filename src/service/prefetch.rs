@@ -4,7 +4,7 @@
 //! 1. A prefetch is only a guess. The read chooses its version after the barrier, and ignores the prefetch of another.
 //! 2. Nothing is fetched for a client that may not read the object according to the present records.
 //! 3. A prefetch has at most 1 MiB: a small payload for the cache, or a short range that the read would pass on.
-//!    A file of several blocks has none.
+//!    A file of several blocks has none, and neither has a range of a compressed block.
 
 use std::io;
 use std::ops::Range;
@@ -65,11 +65,12 @@ impl Service {
 
     async fn prefetch(&self, blob: BlobId, range_of: impl FnOnce(u64) -> Option<Range<u64>>) -> Result<Option<Prefetch>, Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
-        let Some((writer, block)) = record.winner().and_then(|winner| Some((winner.writer, winner.content.payload()?.only_block()?)))
+        let Some((writer, segment)) =
+            record.winner().and_then(|winner| Some((winner.writer, winner.content.payload()?.extent().only_segment()?)))
         else {
             return Ok(None);
         };
-        let Block { hash, size } = block;
+        let block @ Block { hash, size } = segment.block;
         if self.store.holds(hash)? || self.store.is_arriving(hash) {
             return Ok(None);
         }
@@ -78,7 +79,7 @@ impl Service {
             return Ok(Some(Prefetch { block, range: None }));
         }
         let range = range_of(size).unwrap_or(0..size);
-        if range.end - range.start > ALWAYS_FETCHED {
+        if segment.is_compressed() || range.end - range.start > ALWAYS_FETCHED {
             return Ok(None);
         }
         let Some(holders) = self.driver.likely_holders(hash, size, writer).await? else { return Ok(None) };

@@ -145,7 +145,7 @@ impl Service {
     async fn open_prefetched(&self, found: &Found, range: &Range<u64>, prefetch: Prefetch) -> Result<Opened, Error> {
         let block = prefetch.block;
         let Some(reader) = prefetch.reader_of(range).await else { return self.open(found, range).await.map(Opened::into_miss) };
-        if self.reader.is_to_be_cached(block, range) {
+        if self.reader.is_to_be_cached(block.into(), range) {
             drop(self.driver.want(Missing::new(block, self.store.key(found.blob))).await);
         }
         Ok(Opened::elsewhere(reader))

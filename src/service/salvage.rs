@@ -96,7 +96,7 @@ impl Service {
         };
         let options = WriteOptions { condition: Condition(vec![Precondition::Clock(lost.join())]), ..WriteOptions::default() };
         let (target, bytes) = (self.blobs.target(Some(blob), None, &options)?, opened.stream(all).map_err(|_| Error::NoHolder));
-        let kept = self.blobs.receive(target, Shape::DigestedFile, Box::pin(bytes)).await?;
+        let kept = self.blobs.receive(target, payload.object(), Shape::DigestedFile, Box::pin(bytes)).await?;
         drop(permit);
         let is_object = payload.object().is_some();
         if let Some(object) = payload.object_mut() {

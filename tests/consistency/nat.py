@@ -264,7 +264,8 @@ def hostile_relay(scenario):
     relay, homes = scenario.server(), [scenario.hidden() for _ in range(2)]
     tap, secret = Wiretap(relay.host), b"only for the two homes "
     scenario.form(relay, homes, f"--space 1MB --advertise {tap.url}")
-    first, second = secret * 100_000, secret * 100_001
+    # Compression would hide the secret too, so most bytes are random.
+    first, second = (b"".join(secret + random.randbytes(2300) for _ in range(1000)) for _ in range(2))
     expect(scenario.s3(homes[0], "PUT", "first", first).status == 200, "the upload has failed")
     expect(scenario.s3(homes[1], "GET", "first").body == first, "the other home cannot read it")
     expect(len(tap.spliced) > len(first), "the file has not passed the relay")

@@ -1,6 +1,7 @@
-//! Tests durability, data corruption, several disks and backups.
+//! Tests durability, data corruption, several disks, compression and backups.
 
 pub(crate) mod backup;
+mod compression;
 pub(crate) mod damage;
 mod disks;
 pub(crate) mod durability;

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use gossip_cdn_protocol::model::blocks::Segment;
 use gossip_cdn_protocol::{Block, ContentHash};
 use quick_cache::sync::Cache;
 
@@ -25,10 +26,10 @@ impl ReadDemand {
         Self(Cache::new(REMEMBERED))
     }
 
-    /// Counts a read. Returns whether the block should be fetched now; its count then begins again.
-    pub(crate) fn justifies_fetch(&self, Block { hash, size }: Block, range: &Range<u64>) -> bool {
+    /// Counts a read of plain bytes. Returns whether the block should be fetched now; its count then begins again.
+    pub(crate) fn justifies_fetch(&self, Segment { block: Block { hash, size }, plain }: Segment, range: &Range<u64>) -> bool {
         let asked = self.0.remove(&hash).map_or(0, |(_, earlier)| earlier).saturating_add(range.end - range.start);
-        let is_justified = size <= ALWAYS_FETCHED || asked >= size / SHARE;
+        let is_justified = size <= ALWAYS_FETCHED || asked >= plain.size / SHARE;
         if !is_justified {
             self.0.insert(hash, asked);
         }

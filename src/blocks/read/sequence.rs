@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{Stream, TryStreamExt as _};
+use gossip_cdn_protocol::model::blocks::Segment;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{Block, Store as _, StoreError};
 use gossip_cdn_runtime::peers::{self, Announcement, MAX_ANNOUNCED};
 use gossip_cdn_store::Pin;
 use tokio::time::Instant;
 
-use super::stream::{self, Source};
-use super::{File, Reader};
+use super::stream::Source;
+use super::{File, Reader, plain};
 use crate::Error;
 
 /// How many blocks are fetched ahead of the one that is being read.
@@ -28,7 +29,7 @@ const READ_AHEAD: usize = 2;
 /// How often the other nodes hear of a read: well within the time for which they keep an overwritten block.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A file of several blocks, of which one is open.
+/// A file with a list of blocks, of which one is open.
 pub(super) struct Sequence {
     reader: Reader,
     file: File,
@@ -40,7 +41,7 @@ pub(super) struct Sequence {
 
 /// A block that is still to be read, and its wanted bytes.
 struct Step {
-    block: Block,
+    segment: Segment,
     range: Range<u64>,
     _pin: Pin,
 }
@@ -59,36 +60,40 @@ struct Progress {
 }
 
 fn steps_of(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<Step> {
-    let step = |(block, place): (Block, Range<u64>)| {
+    let step = |(segment, place): (Segment, Range<u64>)| {
         let range = wanted.start.max(place.start) - place.start..wanted.end.min(place.end) - place.start;
-        Step { block, range, _pin: reader.blocks().store.pin_for_reader(block.hash) }
+        Step { segment, range, _pin: reader.blocks().store.pin_for_reader(segment.block.hash) }
     };
-    file.extent.blocks_in(wanted.clone()).map(step).collect()
+    file.extent.segments_in(wanted.clone()).map(step).collect()
 }
 
 impl Sequence {
-    /// Begins the read of a range. Returns no sequence for a file of one block. Also returns the block to open first, and
-    /// its wanted bytes.
-    pub(super) fn begin(reader: &Reader, file: &File, range: &Range<u64>) -> (Option<Box<Self>>, Block, Range<u64>) {
+    /// Begins the read of a range. Returns no sequence for a file of one plain block. Also returns the segment to open
+    /// first, and its wanted bytes.
+    pub(super) fn begin(reader: &Reader, file: &File, range: &Range<u64>) -> (Option<Box<Self>>, Segment, Range<u64>) {
         let Some(start) = file.extent.list.as_slice().first() else {
-            return (None, Block { hash: file.extent.hash, size: file.extent.size }, range.clone());
+            return (None, Block { hash: file.extent.hash, size: file.extent.size }.into(), range.clone());
         };
         let steps = steps_of(reader, file, range);
-        let (block, wanted) = steps.front().map_or((*start, 0..0), |step| (step.block, step.range.clone()));
-        (Some(Box::new(Self { reader: reader.clone(), file: file.clone(), first: range.clone(), steps: Cell::new(steps) })), block, wanted)
+        let (segment, wanted) = steps.front().map_or((*start, 0..0), |step| (step.segment, step.range.clone()));
+        (
+            Some(Box::new(Self { reader: reader.clone(), file: file.clone(), first: range.clone(), steps: Cell::new(steps) })),
+            segment,
+            wanted,
+        )
     }
 
     /// Whether all blocks of the first range are at this node.
     pub(super) fn is_here(&self) -> Result<bool, StoreError> {
-        self.reader.blocks().has_all(self.file.extent.blocks_in(self.first.clone()).map(|(block, _)| block))
+        self.reader.blocks().has_all(self.file.extent.segments_in(self.first.clone()).map(|(segment, _)| segment.block))
     }
 
     /// The bytes of a range. `first` is the block that was opened.
     pub(super) fn read(&self, first: Source, range: Range<u64>) -> impl Stream<Item = io::Result<Bytes>> + use<> {
         let steps = steps_of(&self.reader, &self.file, &range);
-        let opened = self.steps.take().pop_front().map(|step| step.block);
+        let opened = self.steps.take().pop_front().map(|step| step.segment);
         let chunks =
-            steps.front().filter(|step| Some(step.block) == opened).map(|step| stream::read(first, step.range.clone()).boxed_local());
+            steps.front().filter(|step| Some(step.segment) == opened).map(|step| plain::read(first, step.segment, step.range.clone()));
         let (reader, file) = (self.reader.clone(), self.file.clone());
         let progress = Progress { reader, file, steps, chunks, announce_at: Instant::now(), _announcement: None };
         futures_util::stream::try_unfold(progress, |mut progress| async move { Ok(progress.next().await?.map(|chunk| (chunk, progress))) })
@@ -103,7 +108,7 @@ impl Progress {
                 Some(chunks) => chunks,
                 None => {
                     let source = Box::pin(self.open(step)).await.map_err(failed)?;
-                    self.chunks.insert(stream::read(source, step.range.clone()).boxed_local())
+                    self.chunks.insert(plain::read(source, step.segment, step.range.clone()))
                 }
             };
             let chunk = chunks.try_next().await?;
@@ -125,12 +130,12 @@ impl Progress {
         Ok(None)
     }
 
-    async fn open(&self, Step { block, range, .. }: &Step) -> Result<Source, Error> {
+    async fn open(&self, Step { segment, range, .. }: &Step) -> Result<Source, Error> {
         let reader = &self.reader;
-        let here = reader.blocks().store.payload(block.hash)?;
-        let opened = match reader.open_block(Missing::new(*block, self.file.key), self.file.writer, here, range).await {
+        let here = reader.blocks().store.payload(segment.block.hash)?;
+        let opened = match reader.open_block(&self.file, *segment, here, range).await {
             // The file may have been overwritten, and nobody fetches its blocks then.
-            Err(Error::NoHolder) => reader.pass_on(*block, reader.live_members().await?, range).await,
+            Err(Error::NoHolder) => reader.pass_on(*segment, reader.live_members().await?, range).await,
             opened => opened,
         };
         Ok(opened?.source)
@@ -139,8 +144,8 @@ impl Progress {
     /// Fetches those of the next blocks that will be read in full, if the cache has room for them.
     async fn fetch_ahead(&self) -> Result<(), Error> {
         let blocks = self.reader.blocks();
-        for Step { block, range, .. } in self.steps.iter().skip(1).take(READ_AHEAD) {
-            let is_worth_it = *range == (0..block.size) && blocks.store.may_cache(block.size * (1 + READ_AHEAD as u64));
+        for Step { segment: Segment { block, plain }, range, .. } in self.steps.iter().skip(1).take(READ_AHEAD) {
+            let is_worth_it = *range == (0..plain.size) && blocks.store.may_cache(block.size * (1 + READ_AHEAD as u64));
             if is_worth_it && !blocks.store.holds(block.hash)? {
                 drop(blocks.driver.want(Missing::new(*block, self.file.key)).await);
             }
@@ -152,7 +157,7 @@ impl Progress {
     async fn announce(&mut self) -> Result<(), Error> {
         self.announce_at = Instant::now() + ANNOUNCE_INTERVAL;
         let (connections, mut hashes) = (&self.reader.0, Vec::new());
-        for Step { block, .. } in self.steps.iter().skip(1).take(MAX_ANNOUNCED) {
+        for Step { segment: Segment { block, .. }, .. } in self.steps.iter().skip(1).take(MAX_ANNOUNCED) {
             hashes.extend((!connections.blocks.store.holds(block.hash)?).then_some(block.hash));
         }
         if !hashes.is_empty() {

@@ -29,6 +29,9 @@ pub(super) struct SetArgs {
     /// Whether a key that may upload may also make its objects public, with the ACL public-read
     #[arg(long, value_name = "true|false")]
     public_uploads: Option<bool>,
+    /// Whether new files are compressed on disk, if that saves space
+    #[arg(long, value_name = "true|false")]
+    compression: Option<bool>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -55,13 +58,15 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
         ("keep_versions", arguments.keep_versions),
         ("max_retention", arguments.max_retention),
         ("public_uploads", arguments.public_uploads.map(|allowed| allowed.to_string())),
+        ("compression", arguments.compression.map(|is_on| is_on.to_string())),
     ];
     let bucket = show_or_change(screen, arguments.connection, &arguments.bucket, &settings).await?;
     screen.line(&format!(
-        "keep-versions={} max-retention={} public-uploads={}",
+        "keep-versions={} max-retention={} public-uploads={} compression={}",
         printable(&bucket.keep_versions),
         printable(&bucket.max_retention),
-        bucket.public_uploads
+        bucket.public_uploads,
+        bucket.compression
     ))
 }
 

@@ -280,7 +280,7 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     let client_timeout = service.settings.client_timeout;
     let bytes = body.clone().map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
     let write = service.blobs.target(target.blob, target.object.as_ref().map(|object| object.bucket.as_str()), &options)?;
-    let kept = service.blobs.receive(write, Shape::DigestedFile, bytes.map(|chunk| meter.take(chunk?))).await?;
+    let kept = service.blobs.receive(write, target.object.as_deref(), Shape::DigestedFile, bytes.map(|chunk| meter.take(chunk?))).await?;
     drop(permit);
     check_digest(&expected, kept.sha256)?;
     let bucket = target.object.is_some().then(|| RequiredBucket::CreatedBy(author.clone()));
@@ -357,7 +357,7 @@ async fn files(
         let bytes = (&mut field).map_err(|error| body::bad_form(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
         let kept = service
             .blobs
-            .receive(service.blobs.target(None, None, options)?, Shape::DigestedFile, bytes.map(|chunk| meter.take(chunk?)))
+            .receive(service.blobs.target(None, None, options)?, None, Shape::DigestedFile, bytes.map(|chunk| meter.take(chunk?)))
             .await?;
         check_digest(&expected, kept.sha256)?;
         let kind = PayloadKind::Blob(Blob { file_name, ..unnamed.clone() });

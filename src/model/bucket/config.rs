@@ -62,6 +62,9 @@ pub struct BucketConfig {
     /// Whether a client has asked for encryption by default. The disks provide it, for all buckets.
     #[serde(skip_serializing_if = "is_default")]
     pub wants_encryption: bool,
+    /// Whether new objects are stored as they are, even if compression would save space.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_uncompressed: bool,
     /// The tags of the bucket.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: Tags,
@@ -153,6 +156,7 @@ impl BucketConfig {
             max_retention_days: longest.map(|days| days.max(u16::try_from(default_days).unwrap_or(u16::MAX))),
             lifecycle: self.lifecycle,
             wants_encryption: self.wants_encryption || other.wants_encryption,
+            is_uncompressed: self.is_uncompressed,
             tags: self.tags,
         }
     }

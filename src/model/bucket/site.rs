@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::json::is_default;
 
+/// The keys of all releases and previews of a site begin with this.
+pub const RELEASE_PREFIX: &str = "-/";
+
 /// The record of a site.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -41,14 +41,14 @@ pub enum Content {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Payload {
-    /// BLAKE3 of the bytes. A file of several blocks that has no SHA-256 has the hash of its list instead.
+    /// BLAKE3 of the bytes. A file of several blocks that has no SHA-256 has a hash of their plain hashes instead.
     pub hash: ContentHash,
     /// SHA-256 of the bytes. Only uploads through the HTTP API have one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sha256: Option<Sha256Digest>,
     /// Length in bytes.
     pub size: u64,
-    /// The blocks, if there are several. See [`Self::blocks`].
+    /// The blocks, unless it is one plain block. See [`Self::blocks`].
     #[serde(default, rename = "blocks", skip_serializing_if = "BlockList::is_empty")]
     pub list: BlockList,
     /// Media type, at most [`MAX_TEXT`] bytes.
@@ -157,7 +157,8 @@ impl Content {
         let texts = [media_type.map(String::as_str), payload.and_then(Payload::file_name)].map(Option::unwrap_or_default);
         if payload.is_some_and(|payload| payload.size > MAX_SIZE) {
             Err(Malformed::TooLarge)
-        } else if payload.is_some_and(|payload| payload.blocks().map(|block| block.size).sum::<u64>() != payload.size) {
+        } else if payload.is_some_and(|payload| payload.extent().segments().map(|segment| segment.plain.size).sum::<u64>() != payload.size)
+        {
             Err(Malformed::BlocksDiffer)
         } else if texts.iter().any(|text| text.len() > MAX_TEXT) {
             Err(Malformed::TextTooLong)
@@ -208,19 +209,19 @@ impl Payload {
         Extent { hash: self.hash, size: self.size, list: self.list.clone() }
     }
 
-    /// Its blocks in their order: at least one.
+    /// Its blocks as they are stored, in their order: at least one.
     pub fn blocks(&self) -> impl DoubleEndedIterator<Item = Block> + Clone {
-        self.list.or_whole(self.hash, self.size)
+        self.list.or_whole(self.hash, self.size).map(|segment| segment.block)
     }
 
     /// Its block, if it has only one.
     pub fn only_block(&self) -> Option<Block> {
-        self.list.is_empty().then_some(Block { hash: self.hash, size: self.size })
+        self.list.only(self.hash, self.size).map(|segment| segment.block)
     }
 
     /// BLAKE3 of all its bytes, if its uploader's node has computed that.
     pub fn blake3(&self) -> Option<ContentHash> {
-        (self.list.is_empty() || self.sha256.is_some()).then_some(self.hash)
+        (self.only_block().is_some() || self.sha256.is_some()).then_some(self.hash)
     }
 
     /// A hash that determines the bytes which a read returns, even if the writer lies. Use it as the key of a cache.

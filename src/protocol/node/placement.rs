@@ -218,7 +218,10 @@ impl<S: Store> Node<S> {
             return Ok(());
         };
         let me = self.membership.me();
-        let question = Holds { hash: payload.hash, list: (!payload.list.is_empty()).then_some(blob) };
+        let question = match payload.only_block() {
+            Some(block) => Holds { hash: block.hash, list: None },
+            None => Holds { hash: payload.hash, list: Some(blob) },
+        };
         let holders = if self.holds(&question)? { vec![me.clone()] } else { vec![] };
         let asked = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
         let found = Holders { version, holders, asked: asked.len(), members: self.membership.met_count() + 1 };

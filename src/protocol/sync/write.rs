@@ -37,14 +37,12 @@ pub(crate) fn new_content(
         return Ok(Err(WriteError::Object(error)));
     }
     let Some(payload) = content.payload().filter(|_| sources.is_empty()) else { return Ok(Ok(content)) };
-    if payload.only_block().is_none() {
-        return Ok(Err(Rejection::SourceGone.into()));
-    }
+    let Some(block) = payload.only_block() else { return Ok(Err(Rejection::SourceGone.into())) };
     // An upload brings its bytes, but a restored version must find them here: other nodes may delete them
     // meanwhile, because this version was covered. While this record waits for the disk, the bytes may be here only
     // for another blob, which is about to release them.
-    if matches!(change, Change::Restore(_) | Change::Edit(_)) && (records.is_pending(key) || !records.holds(payload.hash)?) {
-        return Ok(Err(WriteError::NotHere(payload.hash)));
+    if matches!(change, Change::Restore(_) | Change::Edit(_)) && (records.is_pending(key) || !records.holds(block.hash)?) {
+        return Ok(Err(WriteError::NotHere(block.hash)));
     }
     Ok(Ok(content))
 }

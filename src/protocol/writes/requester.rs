@@ -25,6 +25,7 @@ use super::{Context, Effect};
 use crate::calls::ClientCall;
 use crate::io::{Outbox, Output, Reply, Unavailable, Write, WriteError, Written};
 use crate::log::outcome::{Outcomes, Pin, RequestId, Verdict};
+use crate::model::blocks::Block;
 use crate::model::condition::{Change, Precondition, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
@@ -105,14 +106,14 @@ pub(super) struct Requester {
 }
 
 impl Client {
-    /// The payload that needs a pin. The settings of a bucket have none, so they are writable when the disks are full.
+    /// The block that needs a pin. The settings of a bucket have none, so they are writable when the disks are full.
     /// A write with sources has none either, because those keep the bytes.
-    fn bytes(&self) -> Option<&Payload> {
-        self.request.content.payload().filter(|_| self.request.sources.is_empty())
+    fn bytes(&self) -> Option<Block> {
+        self.request.content.payload().and_then(Payload::only_block).filter(|_| self.request.sources.is_empty())
     }
 
     fn is_large(&self) -> bool {
-        self.bytes().is_some_and(|payload| payload.size > SMALL)
+        self.bytes().is_some_and(|block| block.size > SMALL)
     }
 
     /// What to tell the client, if nothing is known but that its write has failed so.
@@ -295,7 +296,7 @@ impl Requester {
             let has_place = self.large.contains_key(&call) || !self.is_crowded();
             let Some(client) = self.clients.get_mut(&call) else { continue };
             (client.request.period, client.request.seen) = (cx.log.tail().period(), seen(cx, &client.request)?);
-            let bytes = client.bytes().map(|payload| (payload.hash, payload.size));
+            let bytes = client.bytes().map(|block| (block.hash, block.size));
             let is_bare = cx.log.is_only_voter() && bytes.is_none_or(|(_, size)| second_node::is_needless(cx, size));
             if client.request.weight_without_lists() + 256 > MAX_REQUEST_BYTES {
                 self.fail(cx, queue, call, Rejection::ClockTooLong.into());

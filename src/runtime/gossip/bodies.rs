@@ -164,7 +164,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_beyond_the_bound_is_refused() {
-        let refused = Bodies::default().receive(None, &mut pieces(129)).await.unwrap_err();
+        let refused = Bodies::default().receive(None, &mut pieces((MAX_BODY >> 16) + 1)).await.unwrap_err();
         assert_eq!(refused.status_code().as_u16(), 413);
     }
 }

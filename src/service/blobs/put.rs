@@ -23,13 +23,14 @@ use gossip_cdn_protocol::model::condition::{Change, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, Content, Payload, Record};
+use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};
 use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_store::version_cost;
 
 use super::{Blobs, Kept, Target, WriteOptions};
 use crate::Error;
 use crate::auth::{Denial, Principal, Resource};
+use crate::buckets::Bucket;
 use crate::quota::{Reservation, limited_key};
 use crate::read::Found;
 
@@ -107,15 +108,18 @@ impl Blobs {
         Ok(Target { blob, is_ordered: is_ordered || blob.is_some() && options.condition.needs_order(), copies: options.copies })
     }
 
-    /// Receives all bytes of an upload, without publishing them.
+    /// Receives all bytes of an upload, without publishing them. `object` is what they will belong to.
     pub async fn receive<E: From<Error>>(
         &self,
         target: Target,
+        object: Option<&Object>,
         shape: Shape,
         mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<Kept, E> {
         let cutting = if let Shape::Part(length) = shape { Cutting::Part(length) } else { Cutting::File };
-        let (mut receiver, mut size) = (self.blocks.receiver(target, cutting, matches!(shape, Shape::DigestedFile)), 0_u64);
+        let may_compress = || object.map_or(Ok(true), |object| self.may_compress(object));
+        let mut receiver = self.blocks.receiver(target, cutting, matches!(shape, Shape::DigestedFile), &may_compress);
+        let mut size = 0_u64;
         while let Some(chunk) = receiver.wait_for(chunks.next()).await.map_err(Error::from)? {
             let chunk = chunk?;
             size = size.saturating_add(chunk.len() as u64);
@@ -123,6 +127,12 @@ impl Blobs {
             receiver.write(chunk).await.map_err(Error::from)?;
         }
         Ok(receiver.finish().await.map_err(Error::from)?)
+    }
+
+    /// The files of sites stay plain, because they are read far more often than others.
+    fn may_compress(&self, object: &Object) -> Result<bool, StoreError> {
+        let bucket = Bucket::read(&self.store, self.store.identity().owner(), &object.bucket)?;
+        Ok(!object.is_of_release() && bucket.is_none_or(|Bucket { config, .. }| !config.is_uncompressed && config.site.is_none()))
     }
 
     /// Keeps the bytes of an existing file for a copy. Blocks that are not here are fetched, one after the other.
@@ -241,7 +251,8 @@ impl Blobs {
         let Some(payload) = &written.payload else { return };
         // A repeat makes no record that would save its bytes, and the node of the first attempt may be gone.
         if written.is_repeat
-            && let Err(error) = self.store.save_ahead(payload.hash).await
+            && let Some(block) = payload.only_block()
+            && let Err(error) = self.store.save_ahead(block.hash).await
         {
             tracing::debug!(%error, "cannot save the bytes of a repeated upload");
         }

@@ -117,7 +117,7 @@ impl Blobs {
             if let Some(payload) = payload.filter(|payload| payload.only_block().is_none()) {
                 return Box::pin(blobs.rewrite_blocks(&author, (blob, payload), write)).await;
             }
-            let hash = payload.map(|payload| payload.hash);
+            let hash = payload.and_then(Payload::only_block).map(|block| block.hash);
             let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash))).await.map_err(|_| Error::Stopped)?;
             for _ in 0..RESTORE_TRIES {
                 match blobs.write(&author, write.clone(), None).await {
@@ -165,8 +165,8 @@ impl Blobs {
     /// Fetches the bytes of a version to restore, if they are not here.
     async fn fetch(&self, blob: BlobId, version: VersionId) -> Result<(), Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
-        if let Some(payload) = record.version(version).and_then(|version| version.content.payload()) {
-            let arrival = self.driver.want(Missing { hash: payload.hash, size: payload.size, key: self.store.key(blob) }).await;
+        if let Some(block) = record.version(version).and_then(|version| version.content.payload()?.only_block()) {
+            let arrival = self.driver.want(Missing::new(block, self.store.key(blob))).await;
             arrival.await?;
         }
         // The bytes may be here while the record still waits for the disk, which takes about an fsync.

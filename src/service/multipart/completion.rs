@@ -88,7 +88,8 @@ impl MultipartUploads {
         object: Object,
         options: WriteOptions,
     ) -> Result<Completed, Error> {
-        let extent = Extent::join(completion.parts.iter().flat_map(|part| part.extent.blocks())).map_err(gossip_cdn_blocks::Error::from)?;
+        let extent =
+            Extent::join(completion.parts.iter().flat_map(|part| part.extent.segments())).map_err(gossip_cdn_blocks::Error::from)?;
         self.blobs.check_size(extent.size)?;
         let (uploads, object) = (self.clone(), Object { upload: Some(completion.upload.id), ..object });
         let completing = self.blobs.tasks.spawn(async move {
@@ -124,7 +125,7 @@ impl MultipartUploads {
             return Err(Error::Part(format!("Part {} was lost. Upload it again.", part.number)));
         }
         let short = counted().filter(|(_, file)| upload.id.is_ordered() && counts.lacks_second_copy(file));
-        let short = Extent::join(short.flat_map(|(part, _)| part.extent.blocks())).map_err(gossip_cdn_blocks::Error::from)?;
+        let short = Extent::join(short.flat_map(|(part, _)| part.extent.segments())).map_err(gossip_cdn_blocks::Error::from)?;
         if short.size == 0 {
             return Ok(None);
         }

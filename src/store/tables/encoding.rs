@@ -393,7 +393,7 @@ mod tests {
     }
 
     fn content() -> impl Strategy<Value = Content> {
-        let blocks = prop::collection::vec((any::<[u8; 32]>(), 1..=u64::from(u32::MAX)), 1..4);
+        let blocks = prop::collection::vec((any::<[u8; 32]>(), 1..1_u64 << 31), 1..4);
         let payload =
             (blocks, any::<Option<[u8; 32]>>(), any::<u64>(), ".{0,40}", kind()).prop_map(|(blocks, sha256, size, media_type, kind)| {
                 let extent = Extent::join(blocks.into_iter().map(|(hash, size)| Block { hash: ContentHash(hash), size })).unwrap();

@@ -71,7 +71,7 @@ fn what_every_member_has_and_lacks_stands_in_the_table() {
     let folder = tempfile::tempdir().unwrap();
     let flags = ["--bootstrap", &bootstrap.url, "--reserve", "16MiB"].map(str::to_owned).into();
     let full = Node::start_as(&folder.path().join("data"), Start { flags, disk: Some("44m".to_owned()), ..Start::default() });
-    node.upload("a.txt", &vec![7; 16 << 20]);
+    node.upload("a.txt", &noise(16 << 20, 1));
     eventually("it has heard of the blob", || full.status()["wanted"] == 1);
     for url in [node.url("/#/network"), full.url("/#/network"), format!("{}/", bootstrap.url)] {
         let browser = Browser::at(&url);

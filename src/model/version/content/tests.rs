@@ -90,6 +90,7 @@ fn bucket() -> BucketSettings {
     let texts = || vec!["text".to_owned()];
     let cors = CorsRule { id: None, origins: texts(), methods: texts(), headers: Some(texts()), exposed: None, max_age: Some(1) };
     let config = BucketConfig {
+        is_uncompressed: false,
         public: ["img/".to_owned()].into(),
         is_listable: true,
         allows_public_uploads: true,
@@ -278,7 +279,8 @@ fn a_file_whose_blocks_do_not_add_up_to_its_size_is_refused() {
 
 #[test]
 fn two_versions_with_the_longest_lists_fit_into_a_record() {
-    let extent = Extent::join(vec![Block { hash: ContentHash::of(b"a"), size: 1 }; crate::blocks::MAX_BLOCKS]).unwrap();
+    let [block, plain] = [b"a", b"b"].map(|bytes| Block { hash: ContentHash::of(bytes), size: 1 });
+    let extent = Extent::join(vec![crate::blocks::Segment { block, plain }; crate::blocks::MAX_BLOCKS]).unwrap();
     let checksum = Checksum::new(Algorithm::Sha256, Digest(vec![1; 32]));
     let parts = Parts::new(Some(Algorithm::Sha256), vec![(2, Some(&checksum)); 10_000]);
     let object = Object { parts, part_md5s: Digest(vec![1; 160_000]), checksum: Some(checksum), ..Object::new("app", "key") };

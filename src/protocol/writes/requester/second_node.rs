@@ -73,7 +73,7 @@ impl Requester {
         let mut batches: BTreeMap<_, Vec<(ClientCall, WantedPin)>> = BTreeMap::new();
         for call in std::mem::take(&mut self.to_ask) {
             let Some(client) = self.clients.get(&call).filter(|client| client.stage == Stage::Pinning) else { continue };
-            let Some((hash, size)) = client.bytes().map(|payload| (payload.hash, payload.size)) else { continue };
+            let Some((hash, size)) = client.bytes().map(|block| (block.hash, block.size)) else { continue };
             let (pin, alone) = (WantedPin { request: client.request.id, period: client.request.period, hash, size }, client.is_large());
             match self.choose(cx, &client.attempts, pin) {
                 Choice::Ask(_) if pin.period < cx.log.tail().period() => self.begin_again(call),

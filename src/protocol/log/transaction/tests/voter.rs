@@ -293,7 +293,7 @@ fn no_batch_is_longer_than_a_call_may_be() {
     assert!(!updates.is_empty());
     for update in updates {
         let length = serde_json::to_vec(update).expect("serialises").len();
-        assert!((wire::MAX_BODY / 16..wire::MAX_BODY / 4).contains(&length), "{length}");
+        assert!((8 * MAX_BODY..wire::MAX_BODY / 4).contains(&length), "{length}");
     }
 }
 
