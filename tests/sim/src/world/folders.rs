@@ -83,7 +83,8 @@ impl World {
         let id = host.id;
         self.transcript.name(id, number);
         self.note(Some(number), format_args!("has its disk put back"));
-        if other_key || before.differs(&self.hosts[number].disk.platter()) {
+        let has_lost_bytes = !before.held().is_subset(&self.hosts[number].disk.platter().held());
+        if other_key || has_lost_bytes || before.differs(&self.hosts[number].disk.platter()) {
             if again == Again::Unawares {
                 self.checker.on_doubt(id, horizon);
             }
