@@ -159,6 +159,8 @@ export const versions = {
 
 export const placement = {
   copies: 'Copies of each file', kept: 'Stored on this node', cached: 'Cached on this node', short: 'Under-replicated', open: 'In the repair queue',
+  code: 'Erasure code, or else copies', usable: 'Usable space of the network',
+  codeError: (why) => `New files get whole copies, because ${why}.`,
   draining: ({ kept, damaged, unfinished_uploads: unfinished }) => {
     if (kept + unfinished > 0) return `This node is being drained: ${plural(kept, 'file is', 'files are')} left to move${unfinished ? ', and uploads are unfinished' : ''}.`;
     return damaged ? `${plural(damaged, 'file', 'files')} could not be moved, because the only copy is damaged.` : 'This node holds no more copies, and can be shut down.';
@@ -221,7 +223,7 @@ export const network = {
   kinds: { exchange: 'compares records', records: 'sends missing records', rumor: 'gossips updates', payload: 'fetches content', probe: 'checks liveness', members: 'compares member lists', messages: 'relays messages' },
   pause: 'Pause animation', resume: 'Resume animation',
   table: 'Members',
-  state: 'State', node: 'Node', name: 'Name', version: 'Version', zone: 'Zone', voter: 'Voter', yes: 'yes', no: 'no', bytes: 'Space', used: (used, space) => `${size(used)} of ${size(space)}`, lag: 'Lag', heard: 'last seen', exchange: 'Last exchange',
+  state: 'State', node: 'Node', name: 'Name', version: 'Version', zone: 'Zone', voter: 'Voter', yes: 'yes', no: 'no', bytes: 'Space, with cache', used: (used, space) => `${size(used)} of ${size(space)}`, lag: 'Lag', heard: 'last seen', exchange: 'Last exchange',
   self: 'this node', relayed: 'through a relay', unsaid: '–', never: 'never seen', none: 'none recently',
   inStep: 'none', differs: 'records differ', said: 'reported',
   lacksRecords: (number) => plural(number, 'record', 'records'), lacksPayloads: (number) => plural(number, 'file', 'files'), lacksMessages: (number) => plural(number, 'message', 'messages'),

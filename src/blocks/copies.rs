@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::io::Counting;
 use gossip_cdn_protocol::model::blocks::Extent;
+use gossip_cdn_protocol::model::layout::Redundancy;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Store as _, StoreError};
 
@@ -12,10 +13,14 @@ use crate::{Blocks, Error};
 /// The copies of one file on the nodes that have answered.
 #[derive(Debug, Clone, Copy)]
 pub struct FileCopies {
-    /// Their number. Cache does not count.
+    /// Their number. Shards count as the copies that would survive as many losses. Cache does not count.
     pub copies: usize,
     /// Whether one of its blocks has none, and is not even in this node's cache.
     pub is_gone: bool,
+    /// Whether one of its blocks has fewer than it should.
+    pub is_short: bool,
+    /// The stored bytes of those blocks that do not have the code of the settings yet, or still have old pieces.
+    pub converting_bytes: u64,
 }
 
 /// The copies of several files.
@@ -23,16 +28,14 @@ pub struct FileCopies {
 pub struct CopiesOfFiles {
     /// One for each file, in their order.
     pub files: Vec<FileCopies>,
-    /// How many copies a file should have.
-    pub wanted: usize,
     /// Whether every member that is not forgotten has answered, so that there are no other copies.
     pub is_complete: bool,
 }
 
-impl CopiesOfFiles {
-    /// Whether one of these files has only one copy or none, although it should have more.
-    pub fn lacks_second_copy(&self, file: &FileCopies) -> bool {
-        file.copies < self.wanted.min(2)
+impl FileCopies {
+    /// Whether it has only one copy or none, although it should have more.
+    pub fn lacks_second_copy(&self) -> bool {
+        self.is_short && self.copies < 2
     }
 }
 
@@ -50,15 +53,18 @@ impl Blocks {
         };
         let blocks: Vec<Vec<Missing>> = files.iter().map(missing).collect();
         let counts = self.driver.count(&blocks.concat(), counting).await?;
-        let (mut copies, mut files) = (counts.copies.into_iter(), Vec::new());
+        let mut counted = counts.payloads.into_iter();
+        let mut files = Vec::new();
         for blocks in blocks {
-            let mut file = FileCopies { copies: usize::MAX, is_gone: false };
-            for (block, copies) in blocks.iter().zip(&mut copies) {
+            let mut file = FileCopies { copies: usize::MAX, is_gone: false, is_short: false, converting_bytes: 0 };
+            for (block, Redundancy { copies, wanted, is_converting }) in blocks.iter().zip(&mut counted) {
+                file.is_short |= copies < wanted;
+                file.converting_bytes += if is_converting && copies > 0 { block.size } else { 0 };
                 file.copies = file.copies.min(copies);
                 file.is_gone |= copies == 0 && !self.store.holds(block.hash)?;
             }
             files.push(file);
         }
-        Ok(CopiesOfFiles { files, wanted: counts.wanted, is_complete: counts.is_complete })
+        Ok(CopiesOfFiles { files, is_complete: counts.is_complete })
     }
 }

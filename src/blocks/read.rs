@@ -9,6 +9,8 @@
 //! 4. Any member that has a copy, with a longer timeout. The block is stored on this node.
 //! 5. Any member that has a copy, as in 3. This is tried only if this node has no space or its remote tier is failing.
 //!
+//! Wherever a peer has only a shard of the block, the shards of several nodes take its place.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `open` | one block, from this node's store or on its way there |
@@ -141,9 +143,9 @@ impl Reader {
     }
 
     /// A block that those nodes may hold.
-    pub fn remote(&self, Block { hash, size }: Block, holders: Vec<Member>) -> RemotePayload {
+    pub fn remote(&self, block: Block, holders: Vec<Member>) -> RemotePayload {
         let Connections { blocks, peers, cluster } = &*self.0;
-        RemotePayload::new(peers.clone(), peers::head(&blocks.store, cluster), holders, hash, size)
+        RemotePayload::new(peers.clone(), peers::head(&blocks.store, cluster), blocks.store.clone(), holders, block)
     }
 
     /// At most `MAX_ASKED` other members that are alive.

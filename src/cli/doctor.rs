@@ -19,6 +19,7 @@ use std::time::Duration;
 use awc::http::header;
 use clap::Args;
 use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_schema::health::Storage;
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::PlacementResponse;
@@ -109,9 +110,11 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
         findings.push(readiness::check(&client).await);
     } else if is_reachable {
         // This is what an operator wants to know first.
-        findings.splice(..0, data::check(health::ask(screen, &client).await));
+        let health = health::ask(screen, &client).await;
+        let stored = health.as_ref().ok().and_then(|health| health.storage).unwrap_or_default();
+        findings.splice(..0, data::check(health));
         findings.push(readiness::check(&client).await);
-        findings.extend(inspect(&client).await);
+        findings.extend(inspect(&client, stored).await);
     }
     if json {
         let rows: Vec<_> = findings.iter().map(as_json).collect();
@@ -127,7 +130,7 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
 }
 
 /// The checks that need a key on a locked node.
-async fn inspect(client: &Client) -> Vec<Finding> {
+async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     let status: StatusResponse = match client.json("/status").await {
         Ok(status) => status,
         Err(CommandError::Denied(why)) => {
@@ -143,6 +146,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     findings.extend(storage::damaged_records(&status));
     findings.extend(storage::corrected_bits(&status.damage));
     findings.extend(storage::rebuilt_indexes(&status.damage));
+    findings.extend(placement.and_then(|placement| data::code(placement, stored)));
     findings.extend(placement.and_then(|placement| placement.object_store.as_ref()).map(storage::object_store));
     match inspect_network(client, &status, placement).await {
         Ok(found) => findings.extend(found),

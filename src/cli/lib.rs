@@ -146,7 +146,7 @@ pub enum ClientCommand {
     /// List, introduce and remove the members of the network
     #[command(subcommand, after_help = "Example: gossip-cdn member ls --watch")]
     Member(MemberCommand),
-    /// Set the number of copies, verify stored data, and recover from losses
+    /// Set the copies or an erasure code, verify stored data, and recover from losses
     #[command(subcommand, after_help = "Example: gossip-cdn data settings copies=2")]
     Data(DataCommand),
     /// List, add and remove the disks of a node
@@ -211,7 +211,7 @@ pub enum MemberCommand {
 /// The subcommands of `data`.
 #[derive(Debug, Subcommand)]
 pub enum DataCommand {
-    /// Show or change the replication factor, and the delay before an offline node's data is re-replicated
+    /// Show or change the replication factor, the erasure code, and the delay before an offline node's data is rebuilt
     #[command(after_help = "Example: gossip-cdn data settings copies=2 away=30m")]
     Settings(placement::SettingsArgs),
     /// Verify all data stored on a node, and repair damaged files from other nodes

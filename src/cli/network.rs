@@ -108,7 +108,11 @@ pub struct ForgetArgs {
 }
 
 pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
-    let status: Value = arguments.connection.admin().await?.json("/status").await?;
+    let client = arguments.connection.admin().await?;
+    let mut status: Value = client.json("/status").await?;
+    if let Some(fields) = status.as_object_mut() {
+        fields.insert("data".to_owned(), data_status(&client).await);
+    }
     let mut rows = Vec::new();
     flatten("", &status, &mut rows);
     if !arguments.all {
@@ -116,10 +120,26 @@ pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
             name.starts_with("cache.origins.") && (name.ends_with(".hit_rate") || name.contains(".urls") || name.contains(".down"))
         };
         let is_of_disk = |name: &str| name.starts_with("disks.") && name.ends_with(".state");
-        rows.retain(|row| row.first().is_some_and(|name| BRIEF.contains(&name.as_str()) || is_of_origin(name) || is_of_disk(name)));
+        rows.retain(|row| {
+            row.first()
+                .is_some_and(|name| BRIEF.contains(&name.as_str()) || name.starts_with("data.") || is_of_origin(name) || is_of_disk(name))
+        });
     }
     screen.raw(&if arguments.json { format!("{status}\n") } else { table(&rows) })?;
     Ok(Tally::default())
+}
+
+/// How the whole network stores its files. What the node cannot say at the moment is null.
+async fn data_status(client: &Client) -> Value {
+    let placement: Value = client.json("/-/placement").await.unwrap_or_default();
+    let health: Value = client.json("/-/health").await.unwrap_or_default();
+    json!({
+        "code": placement.get("code").map(|code| code.as_str().unwrap_or("off")),
+        "usable_space": placement["usable_space"],
+        "stored_bytes": health["storage"]["bytes"],
+        "converting_bytes": health["storage"]["converting_bytes"],
+        "may_lose_nodes": health["storage"]["may_lose_nodes"],
+    })
 }
 
 pub(crate) async fn ready(arguments: ReadyArgs) -> Outcome {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_model::layout::CopyCount;
+use gossip_cdn_model::layout::code::Code;
 use gossip_cdn_schema::placement::{CapacityResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
@@ -22,8 +23,9 @@ const REPORT_EVERY: u32 = 10;
 /// Arguments of `settings`.
 #[derive(Debug, Args)]
 pub struct SettingsArgs {
-    /// copies=N or copies=all: how many nodes keep each blob. away=TIME: how long a node may be offline before its data
-    /// is re-replicated
+    /// copies=N or copies=all: how many nodes keep each blob. code=4+2 or code=off: whether large files are stored
+    /// instead as 4 data and 2 parity shards, of which any 2 may be lost. away=TIME: how long a node may be offline before
+    /// its data is re-replicated
     #[arg(value_name = "NAME=VALUE", value_parser = setting)]
     changes: Vec<(&'static str, Option<String>)>,
     /// Print JSON, which also shows the space that each node offers
@@ -50,8 +52,10 @@ pub struct DrainArgs {
 fn setting(text: &str) -> Result<(&'static str, Option<String>), String> {
     match text.split_once('=') {
         Some(("copies", value)) => Ok(("copies", Some(value.parse::<CopyCount>().map_err(|bad| bad.to_string())?.to_string()))),
+        Some(("code", "off")) => Ok(("code", Some("off".into()))),
+        Some(("code", value)) => Ok(("code", Some(value.parse::<Code>().map_err(|bad| format!("{bad}; code=off sets none"))?.to_string()))),
         Some(("away", value)) => Ok(("away", Some(value.parse::<Span>()?.0.as_secs().to_string()))),
-        _ => Err("expected copies=3, copies=all or away=1h".into()),
+        _ => Err("expected copies=3, copies=all, code=4+2, code=off or away=1h".into()),
     }
 }
 
@@ -63,7 +67,15 @@ pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, json, conn
     let client = connection.admin().await?;
     let shown = if changes.is_empty() { client.json("/-/placement").await? } else { change(&client, &changes).await? };
     let away = humantime::format_duration(Duration::from_secs(shown.read.away.into()));
-    screen.line(&if json { shown.json.to_string() } else { format!("copies={}\naway={away}", printable(&shown.read.copies)) })?;
+    let code = printable(shown.read.code.as_deref().unwrap_or("off"));
+    screen.line(&if json {
+        shown.json.to_string()
+    } else {
+        format!("copies={}\ncode={code}\naway={away}", printable(&shown.read.copies))
+    })?;
+    if changes.iter().any(|(name, _)| *name == "code") {
+        screen.note("The nodes now convert the files. `gossip-cdn status` shows what is left as data.converting_bytes.");
+    }
     Ok(Tally::default())
 }
 
@@ -128,6 +140,9 @@ fn obstacle(shown: &PlacementResponse) -> Option<String> {
     let Some(copies) = shown.copies.parse::<usize>().ok().filter(|_| shown.draining) else {
         return Some("it was cancelled, or the replication factor was changed to copies=all".into());
     };
+    if let Some(why) = shown.code_error.as_ref().filter(|_| shown.shards > 0) {
+        return Some(printable(why));
+    }
     let most = shown.copies_elsewhere;
     let fewer = if most > 0 { format!(", or run `gossip-cdn data settings copies={most}`") } else { String::new() };
     (most < copies).then(|| {

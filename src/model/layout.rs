@@ -6,6 +6,9 @@
 //!    so layouts merge to the same result in any order.
 //! 2. If two versions of the settings have the same serial number, the version with the higher replication factor wins.
 
+pub mod capacity;
+pub mod code;
+pub mod holdings;
 pub mod rendezvous;
 pub mod retention;
 
@@ -17,6 +20,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NameError, NodeId};
+use crate::layout::capacity::Misfit;
+use crate::layout::code::Code;
 use crate::layout::rendezvous::Candidate;
 use crate::text_serde;
 
@@ -69,11 +74,14 @@ pub struct NetworkSettings {
     pub copies: CopyCount,
     /// After so many seconds other nodes take over from one that is dead or has left.
     pub away: u32,
+    /// The erasure code for large blocks. Without one, they have whole copies too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<Code>,
 }
 
 impl Default for NetworkSettings {
     fn default() -> Self {
-        Self { serial: 0, copies: CopyCount::All, away: 3600 }
+        Self { serial: 0, copies: CopyCount::All, away: 3600, code: None }
     }
 }
 
@@ -149,10 +157,21 @@ pub struct PlacementConfig {
 /// An operator's change of the layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LayoutChange {
-    /// Sets the copies, the seconds of `away`, or both.
-    Settings(Option<CopyCount>, Option<u32>),
+    /// Changes some of the settings.
+    Settings(SettingsChange),
     /// Begins or ends the draining of this node.
     Drain(bool),
+}
+
+/// New values for [`NetworkSettings`]. `None` leaves a setting as it is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SettingsChange {
+    /// See [`NetworkSettings::copies`].
+    pub copies: Option<CopyCount>,
+    /// See [`NetworkSettings::away`].
+    pub away: Option<u32>,
+    /// See [`NetworkSettings::code`].
+    pub code: Option<Option<Code>>,
 }
 
 /// Why the layout was not changed.
@@ -162,6 +181,10 @@ pub enum LayoutError {
     Guest,
     /// No node can be drained while every node keeps everything.
     AllCopies,
+    /// The settings would have a code that the network cannot hold.
+    Code(Misfit),
+    /// The other nodes cannot hold the code without this one.
+    Needed(Misfit),
     /// The store failed, or the node is taking a new key.
     Stopped,
 }
@@ -188,13 +211,22 @@ impl PlacementStatus {
     }
 }
 
+/// How well one payload is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Redundancy {
+    /// Its copies. Shards count as the copies that would survive as many losses.
+    pub copies: usize,
+    /// How many it should have by the settings, or the number of members if that is less.
+    pub wanted: usize,
+    /// Whether it still has pieces of another kind than the code in the settings asks for.
+    pub is_converting: bool,
+}
+
 /// On how many nodes some payloads are kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CopyCounts {
     /// The copies of each payload at this node and at those that have answered, in the order of the question.
-    pub copies: Vec<usize>,
-    /// How many copies a payload should have: the replication factor, or the number of members if that is less.
-    pub wanted: usize,
+    pub payloads: Vec<Redundancy>,
     /// Whether every member that is not forgotten has answered, so that there are no other copies.
     pub is_complete: bool,
 }

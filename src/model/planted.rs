@@ -96,6 +96,18 @@ bugs! {
     CacheCounted = "cache-counted",
     /// A node says "here" although other records name the payload on its disk.
     NamesUnchecked = "names-unchecked",
+    /// A node relies on a piece of its own that it has marked.
+    OwnMarkedPiece = "own-marked-piece",
+    /// Two shards with the same index count twice.
+    IndexTwice = "index-twice",
+    /// A node with two shards counts twice.
+    NodeTwice = "node-twice",
+    /// Shards of different codes count together.
+    CodesMixed = "codes-mixed",
+    /// As many whole copies as parity shards are taken for enough.
+    WholesTooFew = "wholes-too-few",
+    /// A shard is kept although only one node has computed it.
+    ShardUnchecked = "shard-unchecked",
     /// A node takes a claim without checking its signatures.
     ClaimUnchecked = "claim-unchecked",
     /// A node believes what a guest says of the state of other owners' nodes.

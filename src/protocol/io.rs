@@ -20,10 +20,12 @@ use crate::log::outcome::PinChange;
 use crate::log::replica::Full;
 use crate::log::transaction::Transaction;
 use crate::model::admission::{Expulsion, NotAdmitted};
+use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
+use crate::model::layout::code::Shard;
 use crate::model::layout::retention::KeepingChange;
 use crate::model::layout::{CopyCounts, Layout, LayoutChange, LayoutError};
 use crate::model::member::{Member, MemberState, Reachability};
@@ -51,8 +53,8 @@ pub enum Input {
     Persisted(PersistId, Result<(), StoreError>),
     /// A transfer ended: for each payload, whether it is here durably now.
     Fetched(TransferId, Vec<(ContentHash, Result<(), FetchError>)>),
-    /// Of the copies that were read for a peer's request, these are whole.
-    Inspected(PeerCall, Vec<ContentHash>),
+    /// Of the copies that were read for a handoff, these are whole.
+    Inspected(Inquirer, Vec<ContentHash>),
     /// A datagram came over the local network, from any sender.
     Datagram(Vec<u8>),
 }
@@ -72,10 +74,12 @@ pub enum Output {
     Persist(Persist),
     /// Fetch payloads from a holder, verify them, make them durable; report with [`Input::Fetched`].
     Fetch(Fetch),
+    /// Get a shard by a [`crate::placement::recipe::Recipe`]; report with [`Input::Fetched`], under the block's hash.
+    FetchShard(ShardFetch),
     /// Let a throttled transfer go on at full speed, if it still runs.
     Hurry(TransferId),
-    /// Read every byte of these copies for a peer's request; report with [`Input::Inspected`].
-    Inspect(PeerCall, Vec<ContentHash>),
+    /// Read every byte of these copies for a handoff; report with [`Input::Inspected`].
+    Inspect(Inquirer, Vec<ContentHash>),
     /// Send this to all nodes on the local network, as JSON.
     Heartbeat(Heartbeat),
     /// Something for logs and metrics.
@@ -195,6 +199,30 @@ pub struct Fetch {
     pub cache: Vec<ContentHash>,
     /// If the transfer is throttled: the bytes a second that all throttled transfers may take together.
     pub rate: Option<NonZeroU64>,
+    /// Where to look for shards if the holder has only a shard, the likeliest node first.
+    pub shard_holders: Vec<Target>,
+}
+
+/// A shard that this node has to keep.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardFetch {
+    /// Its number.
+    pub transfer: TransferId,
+    /// The block.
+    pub block: Block,
+    /// The shard.
+    pub shard: Shard,
+    /// The nodes of the founder that may have pieces of the block, the likeliest first.
+    pub holders: Vec<Target>,
+}
+
+/// Who wants to rely on the pieces that this node reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Inquirer {
+    /// The peer that made this call.
+    Peer(PeerCall),
+    /// This node, for its question with that number.
+    Own(u64),
 }
 
 /// Why a fetch of a payload failed.

@@ -2,9 +2,10 @@
 //!
 //! Each block of a file is a payload of its own, with keepers of its own.
 //!
-//! Replicas are full copies; there is no erasure coding. Every node stores all metadata records, but the bytes of a
-//! payload are stored only by its **keepers**. The replication factor (the `copies` setting) says how many keepers
-//! there are, and [rendezvous hashing](crate::model::layout::rendezvous) selects them.
+//! Every node stores all metadata records, but the bytes of a payload are stored only by its **keepers**. The
+//! replication factor (the `copies` setting) says how many keepers there are, and [rendezvous
+//! hashing](crate::model::layout::rendezvous) selects them. With an erasure code, the keepers of a large block have a
+//! **shard** each instead (`coding`). A **piece** is a whole copy or a shard.
 //!
 //! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the capacity of nodes
 //! and enforces quotas. Beside it, [`transfer`] schedules downloads from peers and [`acks`] counts the copies of a
@@ -17,13 +18,16 @@
 //!    `Placement::copies` is `None`. No repair is needed then: each node simply fetches every payload that it lacks.
 
 pub mod acks;
+mod coding;
 mod handoff;
 mod offers;
 mod quota;
+pub mod recipe;
 mod repair;
 mod repair_queue;
 mod replica_count;
 mod second_copy;
+mod shard_queue;
 pub mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +40,7 @@ use self::repair_queue::RepairQueue;
 use self::replica_count::ReplicaCount;
 use self::second_copy::SecondCopies;
 pub(crate) use self::second_copy::SecondNode;
+use self::shard_queue::ShardQueue;
 use self::transfer::Transfers;
 use crate::calls::{ClientCall, PeerCall, PersistId, Sequence, Target};
 use crate::io::{Outbox, Output, Persist, Reply};
@@ -43,6 +48,7 @@ use crate::membership::Membership;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::RecordKey;
+use crate::model::layout::code::Code;
 use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::layout::retention::KeepingChange;
 use crate::model::layout::{Layout, LayoutError, NetworkSettings, PlacementConfig, PlacementStatus};
@@ -141,6 +147,8 @@ pub(crate) struct Placement {
     fingerprint: Option<u32>,
     /// How many nodes keep a payload; `None` if this node keeps everything.
     copies: Option<usize>,
+    /// The code of the settings from which the candidates were derived.
+    code: Option<Code>,
     candidates: Vec<Candidate>,
     /// The fingerprint of the members from which the candidates were derived.
     members: Option<u64>,
@@ -148,9 +156,12 @@ pub(crate) struct Placement {
     overdrawn: BTreeSet<OwnerId>,
     /// Since when this node has missed each candidate that is not live.
     absent: BTreeMap<NodeId, Instant>,
-    /// This node has no room for a payload that lacks copies. Its next offer makes the others look.
+    /// Only other nodes can repair a payload, for example because this one has no room. Its next offer makes them look.
     needs_relief: bool,
+    /// Whether the store had shards at the last look. They need repair rounds even if this node keeps everything.
+    has_shards: bool,
     repair_queue: RepairQueue,
+    shard_queue: ShardQueue,
     /// One for each client that waits, and under `None` that of the repair round under way.
     counts: BTreeMap<Option<ClientCall>, ReplicaCount>,
     handoff: Handoff,
@@ -175,7 +186,13 @@ impl Placement {
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.repair_due().or(self.handoff.deadline()).into_iter().chain(self.second_copies.deadline()).min()
+        let round = self.repair_due().or(self.handoff.deadline());
+        [round, self.second_copies.deadline(), self.shard_queue.deadline(self.next_fetch)].into_iter().flatten().min()
+    }
+
+    /// Whether changes of payloads need repair rounds.
+    fn needs_repair(&self) -> bool {
+        self.copies.is_some() || self.has_shards
     }
 
     /// How many nodes keep a payload; `None` if this node keeps everything.
@@ -208,11 +225,22 @@ impl Placement {
     /// keep everything.
     pub(crate) fn likely_holders(&self, members: &Membership, hash: ContentHash, size: u64) -> Option<Vec<NodeId>> {
         let (copies, ranking) = (self.copies?, Ranking::new(hash, &self.candidates));
-        let mut holders = ranking.possible_keepers(copies, size);
+        let mut holders = self.possible_keepers(&ranking, copies, size);
         let former = ranking.keepers(FORMER, |candidate| !holders.contains(&candidate.id));
         holders.extend(self.candidates.iter().filter(|candidate| !candidate.offer.gives()).map(|candidate| candidate.id).chain(former));
         holders.retain(|id| members.is_live(*id));
         Some(holders)
+    }
+
+    /// The nodes that may have to keep a piece of a payload, whether it is coded or not.
+    fn possible_keepers(&self, ranking: &Ranking<'_>, copies: usize, size: u64) -> Vec<NodeId> {
+        let mut keepers = ranking.possible_keepers(copies, size);
+        for id in self.code_for_size(size).into_iter().flat_map(|code| self.possible_keepers_with(code, ranking, size)) {
+            if !keepers.contains(&id) {
+                keepers.push(id);
+            }
+        }
+        keepers
     }
 
     /// Whether this node has to keep a payload that no full node keeps already. If one does, a repair round ends the
@@ -277,7 +305,7 @@ impl Placement {
     /// A transfer has brought a payload.
     pub(crate) fn on_fetched(&mut self, now: Instant, records: &Records<impl Store>, hash: ContentHash) {
         // The settings may have changed while a payload came as cache.
-        if self.copies.is_some() || self.fingerprint.is_some() && records.keeps(hash) == Ok(false) {
+        if self.needs_repair() || self.fingerprint.is_some() && records.keeps(hash) == Ok(false) {
             self.repair_queue.note(hash, now);
         }
     }
@@ -301,9 +329,10 @@ impl Placement {
         }
     }
 
-    fn persist(&mut self, cx: &mut Context<'_, impl Store>, persist: Persist, pending: Pending) {
+    fn persist(&mut self, cx: &mut Context<'_, impl Store>, persist: Persist, mut pending: Pending) {
         let persist_id = PersistId(cx.ids.next());
-        self.persists.insert(persist_id, Pending { changed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..pending });
+        pending.changed.extend(persist.keeping.iter().map(|(hash, _)| *hash));
+        self.persists.insert(persist_id, pending);
         cx.effects.push(Effect::Persist(Persist { id: persist_id, ..persist }, None));
     }
 
@@ -319,7 +348,8 @@ impl Placement {
         if pending.unmarks {
             self.handoff.unmark();
         }
-        for key in keys.iter().filter(|_| self.copies.is_some()) {
+        let needs_repair = self.needs_repair();
+        for key in keys.iter().filter(|_| needs_repair) {
             for block in cx.records.record(*key)?.blocks() {
                 self.repair_queue.note(block.hash, cx.now.instant);
             }
@@ -330,7 +360,7 @@ impl Placement {
 
     /// An upload or a pin may have turned a cached copy into a kept one, although no new version names it.
     pub(crate) fn reconsider(&mut self, hash: ContentHash, now: Instant) {
-        if self.copies.is_some() {
+        if self.needs_repair() {
             self.repair_queue.note(hash, now);
         }
     }

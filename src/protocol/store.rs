@@ -14,7 +14,7 @@ use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, first_key};
 use crate::model::layout::Layout;
-use crate::model::layout::retention::{LocalCopy, Names, Space};
+use crate::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use crate::model::object::archive::ObjectVersionId;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
@@ -36,6 +36,11 @@ impl Missing {
     /// A block that the record of that key names.
     pub fn new(Block { hash, size }: Block, key: RecordKey) -> Self {
         Self { hash, size, key }
+    }
+
+    /// Its hash and its size.
+    pub fn block(&self) -> Block {
+        Block { hash: self.hash, size: self.size }
     }
 }
 
@@ -85,13 +90,19 @@ pub trait Store {
     /// The copy of a payload, if it is here durably.
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError>;
 
+    /// The shards of a block that are here durably.
+    fn shards(&self, hash: ContentHash) -> Result<Vec<LocalShard>, StoreError>;
+
+    /// Whether a payload is the file of a shard. A client may have uploaded the same bytes.
+    fn is_shard(&self, hash: ContentHash) -> Result<bool, StoreError>;
+
     /// The committed names of a payload; `None` if no live version names it.
     fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError>;
 
     /// At most `limit` payloads that committed records claim, here or not, after `after` in the order of hashes.
     fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
-    /// At most `limit` missing payloads whose kept copy was damaged.
+    /// At most `limit` missing payloads whose kept copy or shard was damaged.
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
     /// At most `limit` payloads whose collection is deferred, after `after` in the order of hashes.

@@ -34,6 +34,7 @@ mod packed;
 mod payloads;
 mod placement;
 mod records;
+mod shards;
 mod snapshot;
 mod writes;
 
@@ -45,12 +46,13 @@ pub use grants::Grants;
 pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
 pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
 pub use payloads::{Ack, Acks, Holds, HoldsAnswer, PayloadRequest, PayloadsRequest};
-pub use placement::{HandoffRequest, Keeps, MAX_COUNTED};
+pub use placement::{HandoffRequest, Keeps, MAX_COUNTED, MAX_REPORTED_SHARDS};
 pub use records::{
     CellsAnswer, CellsRequest, Compared, Digest, ItemsAnswer, ItemsRequest, PartitionsAnswer, PartitionsRequest, RecordsAnswer,
     RecordsRequest, SketchesAnswer, SketchesRequest,
 };
 use serde::{Deserialize, Serialize};
+pub use shards::{HashesRequest, Inventory, MAX_STRIPES, StripesRequest};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
 pub use writes::{
     Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest, PinState,

@@ -251,6 +251,11 @@ impl Driver {
                     Input::Fetched(transfer, results)
                 });
             }
+            Task::FetchShard(fetch) => {
+                let transfer = fetch.transfer;
+                let results = self.transfers.fetch_shard(fetch);
+                self.act(async move { Input::Fetched(transfer, results.await) });
+            }
             Task::Inspect(call, hashes) => {
                 let store = self.store.clone();
                 let whole = tokio::task::spawn_blocking(move || hashes.into_iter().filter(|hash| store.is_whole(*hash)).collect());

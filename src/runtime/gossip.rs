@@ -16,6 +16,7 @@ mod bodies;
 mod errors;
 mod greeting;
 mod handshakes;
+mod shards;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,7 +37,7 @@ use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version};
-use gossip_cdn_protocol::{BlobId, ContentHash, NetworkId, NodeId};
+use gossip_cdn_protocol::{BlobId, ContentHash, NetworkId, NodeId, Store as _};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
@@ -55,7 +56,7 @@ pub use self::greeting::on_greeting_while_waiting;
 use crate::driver::Handle;
 use crate::greeting::ROUTE as GREETING;
 use crate::owner_calls::{OwnerCall, version_in};
-use crate::peers::{MAX_ANNOUNCED, Pace, frame_head};
+use crate::peers::{MAX_ANNOUNCED, ONLY_SHARDS, Pace, frame_head};
 
 /// How much of an encoded payload goes to the network at once.
 const PIECE: usize = 256 << 10;
@@ -85,6 +86,7 @@ pub struct PeerContext {
     bodies: Bodies,
     sending: Arc<Semaphore>,
     sending_to_guests: Arc<Semaphore>,
+    witnessing: Arc<Semaphore>,
 }
 
 impl PeerContext {
@@ -131,6 +133,7 @@ impl PeerContext {
             bodies: Bodies::default(),
             sending,
             sending_to_guests,
+            witnessing: Arc::new(Semaphore::new(shards::MAX_WITNESSING)),
         }
     }
 }
@@ -190,7 +193,8 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
     scope = scope.route("/payload", web::post().to(on_payload)).route("/payloads", web::post().to(on_payloads));
     scope = scope.route("/surviving", web::post().to(on_surviving)).route("/echo", web::post().to(on_echo));
-    scope = scope.route("/reading", web::post().to(on_reading));
+    scope = scope.route("/reading", web::post().to(on_reading)).route("/inventory", web::post().to(shards::on_inventory));
+    scope = scope.route("/stripes", web::post().to(shards::on_stripes)).route("/witness", web::post().to(shards::on_witness));
     scope = scope.route(&format!("/{GREETING}"), web::post().to(greeting::on_greeting));
     for &kind in Kind::ALL {
         let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| async move {
@@ -208,7 +212,16 @@ pub fn routes() -> Vec<(String, Vec<Method>)> {
 
 /// The paths of the peer routes below `/gossip/`.
 pub fn route_names() -> impl Iterator<Item = &'static str> {
-    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", "echo", GREETING])
+    Kind::ALL.iter().map(|kind| kind.name()).chain([
+        "payload",
+        "payloads",
+        "surviving",
+        "inventory",
+        "stripes",
+        "witness",
+        "echo",
+        GREETING,
+    ])
 }
 
 /// The node that sends a request.
@@ -372,7 +385,10 @@ async fn on_payload(request: HttpRequest, body: Payload, context: Data<PeerConte
     let length = |asked: &PayloadRequest| asked.end.saturating_sub(asked.offset);
     let (PayloadRequest { hash, offset, end }, permit) = ask(&request, body, &context, length).await?;
     context.store.on_peer_request(hash);
-    let encoder = context.store.encoder(hash).map_err(|fault| errors::unable(&fault))?.ok_or_else(|| errors::no_payload(hash))?;
+    let Some(encoder) = context.store.encoder(hash).map_err(|fault| errors::unable(&fault))? else {
+        let shards = context.store.shards(hash).map_err(|fault| errors::unable(&fault))?;
+        return if shards.is_empty() { Err(errors::no_payload(hash)) } else { Ok(HttpResponse::new(ONLY_SHARDS)) };
+    };
     let size = encoder.size();
     // Check this before the answer begins: if it broke off, this node would look like a dead holder.
     if offset > end || end > size {

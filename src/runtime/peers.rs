@@ -21,6 +21,8 @@ pub mod lan;
 mod remote_payload;
 mod remote_reader;
 pub mod reports;
+mod shard_fetch;
+mod shard_reader;
 mod throttle;
 mod transfers;
 
@@ -198,6 +200,9 @@ pub async fn public_invitation(address: &str) -> Option<Result<Invitation, Strin
     tracing::info!(address, "received a public invitation from the bootstrap node");
     Some(Ok(invitation))
 }
+
+/// The status with which a node says that it has only shards of a payload.
+pub(crate) const ONLY_SHARDS: StatusCode = StatusCode::NO_CONTENT;
 
 /// Posts a message and returns the body of a 200. See [`send`] for the time limit.
 async fn post(request: ClientRequest, json: Bytes, time_limit: Duration) -> Result<Bytes, CallError> {

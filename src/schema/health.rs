@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::blobs::BlobResponse;
+use crate::plural::counted;
 
 /// Whether the data of the whole network is safe.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -12,6 +13,8 @@ pub struct HealthResponse {
     pub summary: String,
     /// The result of the last count, or null until the first one has finished and while the node is not ready.
     pub files: Option<FileCounts>,
+    /// What the same count says about losses and space.
+    pub storage: Option<Storage>,
     /// When that count began, in RFC 3339 format.
     pub counted: Option<String>,
     /// Whether a count is under way.
@@ -35,6 +38,19 @@ pub struct FileCounts {
     pub lost: u64,
 }
 
+/// How the files of the network are stored. Sizes are after compression, and count each file once.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Storage {
+    /// How many more nodes may be lost before a file is. Null if there are no files.
+    pub may_lose_nodes: Option<u64>,
+    /// The size of all files, in bytes.
+    pub bytes: u64,
+    /// The part of it that an erasure code could cover: the founder's blocks of at least 512 KiB, outside releases.
+    pub codable_bytes: u64,
+    /// The part of it that does not have the erasure code of the settings yet, or still has pieces of another.
+    pub converting_bytes: u64,
+}
+
 /// A page of the blobs and objects that lack copies.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AtRiskPage {
@@ -46,6 +62,21 @@ pub struct AtRiskPage {
     pub unanswered: bool,
     /// The cursor for the next page, or null on the last page. Any page may be empty.
     pub next: Option<String>,
+}
+
+impl Storage {
+    /// The losses that the files survive and the progress of a conversion, as sentences that each begin with a space.
+    pub fn summary(&self) -> String {
+        let mut text = String::new();
+        if let Some(nodes @ 1..) = self.may_lose_nodes {
+            text += &format!(" The network may lose {} without losing a file.", counted(nodes, "more node"));
+        }
+        if self.converting_bytes > 0 {
+            let done = u128::from(self.bytes.saturating_sub(self.converting_bytes)) * 100 / u128::from(self.bytes.max(1));
+            text += &format!(" {done}% of the data is stored as the settings ask, and the rest awaits conversion.");
+        }
+        text
+    }
 }
 
 impl FileCounts {

@@ -10,10 +10,20 @@ pub struct PlacementResponse {
     pub copies: String,
     /// How long a node may be offline, in seconds, before its data is replicated to other nodes.
     pub away: u32,
+    /// The erasure code for large blocks, such as `4+2`. Null if they have whole copies.
+    pub code: Option<String>,
+    /// Why the nodes can no longer hold that code. Null if they can.
+    pub code_error: Option<String>,
+    /// The code that would need the least space on these nodes, and survive as many losses as the copies do.
+    pub cheapest_code: Option<String>,
+    /// How many bytes of large files the whole network can hold, after compression. Null if `copies` is `all`.
+    pub usable_space: Option<u64>,
     /// This node's storage capacity, in bytes.
     pub space: u64,
     /// The number of payloads that this node stores as replicas, excluding its cache.
     pub kept: u64,
+    /// How many of those are shards.
+    pub shards: u64,
     /// The total size of this node's replicas, in bytes.
     pub kept_bytes: u64,
     /// The size of this node's cache, in bytes.

@@ -398,6 +398,8 @@ impl From<LayoutError> for Error {
                  `gossip-cdn data settings copies=3`."
                     .to_owned(),
             ),
+            LayoutError::Code(why) => Self::Invalid("code-does-not-fit", format!("The settings were not changed: {why}.")),
+            LayoutError::Needed(why) => Self::Invalid("code-does-not-fit", format!("This node cannot be drained: {why}.")),
             LayoutError::Stopped => Self::Stopped,
         }
     }

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use gossip_cdn_protocol::model::layout::CopyCount;
+use gossip_cdn_protocol::model::layout::NetworkSettings;
 use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
-use gossip_cdn_schema::health::FileCounts;
+use gossip_cdn_schema::health::{FileCounts, Storage};
 use gossip_cdn_server::tasks::Tasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -40,7 +40,7 @@ const MANY_FILES: u64 = 50_000;
 struct Circumstances {
     /// Each member's state, its incarnation, and whether this node has met it. A member may restart without its files.
     members: Vec<(NodeId, MemberState, u64, bool)>,
-    copies: CopyCount,
+    settings: NetworkSettings,
     damaged: u64,
     is_outdated: bool,
 }
@@ -52,6 +52,8 @@ pub struct HealthReport {
     pub files: FileCounts,
     /// The fewest copies among the files that have all of theirs. A small network keeps fewer than its setting says.
     pub fewest_copies: Option<usize>,
+    /// Their sizes, and the losses that they survive.
+    pub storage: Storage,
     /// When the count began.
     pub began: WallTime,
     /// Whether the count is still under way, and has seen only some of the files.
@@ -147,8 +149,10 @@ impl DataHealth {
         let (circumstances, began, started) = (self.circumstances().await?, self.checker.driver.now(), Instant::now());
         let (mut files, mut pages) = (FileCounts::default(), pin!(self.checker.pages(None, Safety::Replicated)));
         let mut fewest_copies = None;
+        let mut storage = Storage::default();
         while let Some(page) = pages.try_next().await? {
             for file in page.files {
+                file.add_to(&mut storage);
                 if file.safety == Safety::Replicated {
                     fewest_copies = Some(file.copies.min(fewest_copies.unwrap_or(file.copies)));
                 }
@@ -160,9 +164,9 @@ impl DataHealth {
                     Safety::Lost => &mut files.lost,
                 } += 1;
             }
-            self.progress.lock().partial = Some(HealthReport { files, fewest_copies, began, is_partial: true });
+            self.progress.lock().partial = Some(HealthReport { files, fewest_copies, storage, began, is_partial: true });
         }
-        let report = HealthReport { files, fewest_copies, began, is_partial: false };
+        let report = HealthReport { files, fewest_copies, storage, began, is_partial: false };
         Ok(FinishedCount { report, circumstances, expires: Instant::now() + started.elapsed() * REST })
     }
 
@@ -172,7 +176,7 @@ impl DataHealth {
             let known = node.membership();
             let members = known.others().map(|(member, _)| (member.id, member.state, member.incarnation, known.has_met(member.id)));
             let is_outdated = Signs::why_outdated(node).is_some();
-            Circumstances { members: members.collect(), copies: node.settings().copies, damaged, is_outdated }
+            Circumstances { members: members.collect(), settings: node.settings(), damaged, is_outdated }
         });
         Ok(found.await?)
     }
@@ -183,13 +187,14 @@ mod tests {
     use super::*;
 
     fn circumstances(damaged: u64) -> Circumstances {
-        Circumstances { members: vec![], copies: "2".parse().unwrap(), damaged, is_outdated: false }
+        Circumstances { members: vec![], settings: NetworkSettings::default(), damaged, is_outdated: false }
     }
 
     fn report(replicated: u64, lost: u64, is_partial: bool) -> HealthReport {
         HealthReport {
             files: FileCounts { replicated, lost, ..FileCounts::default() },
             fewest_copies: None,
+            storage: Storage::default(),
             began: WallTime(0),
             is_partial,
         }

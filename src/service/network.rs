@@ -4,8 +4,8 @@ mod recovery;
 
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Counting, MemberView};
-use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::model::layout::rendezvous::{Candidate, suffice};
+use gossip_cdn_protocol::model::layout::{PlacementStatus, capacity};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, MemberState, Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
@@ -148,7 +148,7 @@ impl Service {
         for hash in self.store.damaged(MAX_DAMAGED)? {
             payloads.extend(describe_payload(&self.store, hash)?.map(|(payload, _)| payload));
         }
-        Ok(self.driver.count(&payloads, Counting::All).await?.copies.into_iter().filter(|copies| *copies == 0).count())
+        Ok(self.driver.count(&payloads, Counting::All).await?.payloads.iter().filter(|counted| counted.copies == 0).count())
     }
 }
 
@@ -165,6 +165,11 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
     PlacementResponse {
         copies: settings.copies.to_string(),
         away: settings.away,
+        code: settings.code.map(|code| code.to_string()),
+        code_error: settings.code.and_then(|code| capacity::check_nodes(code, &candidates).err()).map(|why| why.to_string()),
+        cheapest_code: capacity::cheapest_code(settings.copies, &candidates).map(|code| code.to_string()),
+        usable_space: capacity::usable_space(settings, &candidates),
+        shards: usage.shards,
         space: store.space().given,
         kept: usage.payloads.saturating_sub(usage.cached),
         kept_bytes: usage.payload_bytes.saturating_sub(usage.cached_bytes),

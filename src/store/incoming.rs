@@ -28,7 +28,7 @@ use tokio::task::spawn_blocking;
 use super::payloads::PutError;
 use super::payloads::tree::{BLOCK, TREELESS_MAX, chunks};
 use super::writer::queue::{PayloadRow, Request};
-use super::{INLINE_MAX, Shared, Store};
+use super::{INLINE_MAX, Shared, Store, Stripe};
 
 /// After so many bytes, a transfer turns to a reader that waits elsewhere, and a throttled one pauses.
 const STRIDE: u64 = 4 << 20;
@@ -48,6 +48,8 @@ pub struct TrafficCounts {
     pub parts: u64,
     /// Bytes of payloads that an earlier run left, that were verified, and that were not fetched again.
     pub resumed: u64,
+    /// Shards that were computed for this node, instead of being copied from another one.
+    pub computed_shards: u64,
 }
 
 /// Why a part did not arrive whole. The bytes verified before stay.
@@ -198,15 +200,22 @@ impl Part {
     /// Takes a holder's bao encoding of [`Self::range`]. Ends early if other bytes have become more urgent. Blocks.
     pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveError> {
         let mut sink = Sink::new(&self.shared, &self.arrival, self.range.start);
-        let decoded = self.decode(encoded, &mut sink);
+        let decoded = self.decode(&self.range, encoded, &mut sink);
         // The groups before a wrong or missing one are kept.
         sink.flush().map_err(|error| self.unwritten(error))?;
         decoded.inspect(|()| self.shared.traffic.lock().parts += 1)
     }
 
-    fn decode(&self, encoded: impl Read, sink: &mut Sink<'_>) -> Result<(), ReceiveError> {
+    /// Takes a stripe that overlaps [`Self::range`]. Several threads may do so at once. Blocks.
+    pub fn receive_stripe(&self, stripe: &Stripe) -> Result<(), ReceiveError> {
+        let mut sink = Sink::new(&self.shared, &self.arrival, stripe.range.start);
+        self.decode(&stripe.range, &stripe.encoded[..], &mut sink)?;
+        sink.flush().map_err(|error| self.unwritten(error))
+    }
+
+    fn decode(&self, range: &Range<u64>, encoded: impl Read, sink: &mut Sink<'_>) -> Result<(), ReceiveError> {
         let Arrival { hash, size, outboard, .. } = &*self.arrival;
-        let (ranges, tree) = (chunks(&self.range), BaoTree::new(*size, BLOCK));
+        let (ranges, tree) = (chunks(range), BaoTree::new(*size, BLOCK));
         let mut outboard = PostOrderOutboard { root: hash.0.into(), tree, data: outboard.file.clone() };
         for item in DecodeResponseIter::new(hash.0.into(), tree, encoded, &ranges) {
             let written = match item.map_err(|error| self.received(&error))? {

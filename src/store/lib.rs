@@ -28,13 +28,13 @@
 //! | `upload` | payloads from clients |
 //! | `incoming` | resumable transfers of large payloads from peers |
 //! | `payloads` | verified reads, Merkle trees, pins, the memory cache, and files that are gone |
+//! | `shards` | the shards of erasure-coded blocks: their format, and their computation |
 //! | `scrub` | the periodic check for bit rot |
 //! | `space` | the storage limit, and what happens when the disk is full |
 //! | `remote` | the remote tier: offloading payload files to an object store |
 //! | `queries`, `copies` | what the protocol core reads |
 //! | `log` | the log of messages and ordered writes, and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
-//! | `unfinished` | the index of unfinished uploads and their parts |
 //! | `bucket_usage` | the number of objects and bytes in each bucket |
 //! | `backup` | snapshots for backups, and the data folder of a restored node |
 //! | [`set_aside`] | moving a damaged database out of the way, and taking from it what is intact |
@@ -57,9 +57,9 @@ mod payloads;
 mod queries;
 mod remote;
 mod scrub;
+mod shards;
 mod space;
 mod tables;
-mod unfinished;
 mod upload;
 mod view;
 mod writer;
@@ -112,6 +112,7 @@ use redb::Error;
 pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
 use serde::{Deserialize, Serialize};
+pub use shards::striping::{Stripe, Striping};
 pub use space::{Booking, HttpCache};
 use tokio::sync::{Semaphore, watch};
 pub use upload::{Observer, Stored, Upload};
@@ -244,6 +245,10 @@ pub struct Usage {
     pub cached: u64,
     /// Bytes of these payloads.
     pub cached_bytes: u64,
+    /// Shards that this node keeps. They are among the payloads.
+    pub shards: u64,
+    /// Shards whose files are damaged or gone. They count again if their disk returns.
+    pub lost_shards: u64,
     /// For each guest, the bytes of the live versions whose GUIDs name it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<OwnerId, u64>,
@@ -294,6 +299,7 @@ struct Shared {
     /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote something.
     counted: Mutex<Option<Summary>>,
     hot: Hot,
+    shard_hashes: shards::RecentHashes,
     /// The memory for the buffers of uploads, in bytes.
     buffer_budget: Arc<Semaphore>,
     space: space::SpaceState,

@@ -118,6 +118,7 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
         recent,
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),
+        shard_hashes: Default::default(),
         buffer_budget: Arc::new(tokio::sync::Semaphore::new(crate::upload::BUFFER_BUDGET)),
         space: SpaceState::new(offered),
         remote: Default::default(),
@@ -395,7 +396,7 @@ fn unowned(rows: &View) -> Result<Vec<ContentHash>, Error> {
 
 /// Whether the payload is here, or missing: then its file may be the only copy that is left.
 fn needs_file(view: &View, hash: ContentHash) -> Result<bool, Error> {
-    Ok(view.has(tables::PAYLOADS, &hash.0)? || view.has(tables::MISSING, &hash.0)?)
+    Ok(view.has(tables::PAYLOADS, &hash.0)? || view.lacks(hash)?)
 }
 
 /// Makes the payloads missing whose files are gone.

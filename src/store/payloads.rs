@@ -185,8 +185,8 @@ impl Encoder {
     ///
     /// Every group is checked before it is written, so a damaged copy ends the stream with
     /// [`io::ErrorKind::InvalidData`].
-    pub fn encode(self, range: Range<u64>, sink: impl Write) -> io::Result<()> {
-        let Self { shared, hash, payload } = self;
+    pub fn encode(&self, range: Range<u64>, sink: impl Write) -> io::Result<()> {
+        let &Self { ref shared, hash, ref payload } = self;
         let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
         if range.start > range.end || range.end > payload.size() || ![range.start, range.end].iter().all(bounds) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the byte range is outside the payload or not aligned to 16 KiB"));
@@ -196,7 +196,7 @@ impl Encoder {
         }
         let size = payload.size();
         let Files { medium, tree: outboard } = match payload {
-            PayloadReader::Inline(bytes) => return tree::encode_whole(hash, &bytes, &range, sink),
+            PayloadReader::Inline(bytes) => return tree::encode_whole(hash, bytes, &range, sink),
             PayloadReader::File(file) => file.files().map_err(io::Error::other)?.clone(),
         };
         let encoded = if let Some(outboard) = &outboard {

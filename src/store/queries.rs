@@ -7,7 +7,7 @@ use gossip_cdn_protocol::log::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::Layout;
-use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::summary::Summary;
@@ -121,6 +121,19 @@ impl gossip_cdn_protocol::Store for Store {
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         if self.shared.damages.is_noted(hash) { Ok(None) } else { reading(|| self.shared.view()?.copy(hash)) }
+    }
+
+    fn shards(&self, hash: ContentHash) -> Result<Vec<LocalShard>, StoreError> {
+        if self.shared.usage.lock().shards == 0 {
+            return Ok(Vec::new());
+        }
+        let mut shards = reading(|| self.shared.view()?.shards(hash))?;
+        shards.retain(|local| !self.shared.damages.is_noted(local.file.hash));
+        Ok(shards)
+    }
+
+    fn is_shard(&self, hash: ContentHash) -> Result<bool, StoreError> {
+        reading(|| self.shared.view()?.has(tables::SHARD_FILES, &hash.0))
     }
 
     fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError> {

@@ -256,7 +256,8 @@ impl Shared {
             None => (self.space.derive((kept + free).max(1).min(size)), free),
         };
         let given = if given > 0 && self.remote.get().is_some() { crate::remote::ENDLESS } else { given };
-        Space { given, room, has_cache: self.usage.lock().cached > 0 }
+        let usage = self.usage.lock();
+        Space { given, room, has_cache: usage.cached > 0, has_shards: usage.shards + usage.lost_shards > 0 }
     }
 
     /// How many bytes of cache have to go.

@@ -10,6 +10,7 @@ pub(super) mod indexes;
 pub(super) mod inline;
 pub(super) mod retained;
 pub(super) mod rows;
+mod unfinished;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::log::outcome::{Pin, RequestId};
@@ -114,7 +115,7 @@ tables! {
     10 UNOWNED: &[u8; 32] => (), "unowned_v1";
     /// Payloads that live versions name and that are not here, with their size and a record that names them.
     11 MISSING: &[u8; 32] => (u64, &[u8; 24]), "missing_v1";
-    /// Missing payloads whose copy here was damaged.
+    /// Payloads whose copy or shard here was damaged.
     12 DAMAGED: &[u8; 32] => (), "damaged_v1";
     /// Members by node id, as JSON.
     13 MEMBERS: &[u8; 16] => &[u8], "members_v1";
@@ -166,8 +167,12 @@ tables! {
     36 LOCATIONS: &[u8; 32] => (u64, u64), "locations_v1";
     /// Payloads whose collection is deferred.
     37 DEFERRED: &[u8; 32] => (), "deferred_v1";
-    /// The live records of unfinished uploads and of their parts: see [`super::unfinished`].
+    /// The live records of unfinished uploads and of their parts: see [`unfinished`].
     38 UNFINISHED: &[u8; 38] => (), "unfinished_v1";
+    /// This node's shards, by block, code and index, each with its payload. A row outlasts the loss of that payload.
+    39 SHARDS: &[u8; 35] => &[u8; 32], "shards_v1";
+    /// The same by payload, each with its block and the hashes of all shards of its code: see [`super::shards`].
+    40 SHARD_FILES: &[u8; 32] => (&[u8; 32], &[u8]), "shard_files_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

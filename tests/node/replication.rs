@@ -4,7 +4,7 @@ pub(crate) mod fake_peer;
 mod faults;
 mod forget;
 mod gossip;
-mod health;
+pub(crate) mod health;
 mod hot_keys;
 mod identity;
 mod lan;

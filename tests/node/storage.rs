@@ -1,4 +1,4 @@
-//! Tests durability, data corruption, several disks, compression and backups.
+//! Tests durability, data corruption, several disks, compression, erasure codes and backups.
 
 pub(crate) mod backup;
 mod compression;
@@ -6,3 +6,4 @@ pub(crate) mod damage;
 mod disks;
 pub(crate) mod durability;
 mod restore;
+pub(crate) mod shards;

@@ -30,7 +30,7 @@ pub(super) struct SetArgs {
     #[arg(long, value_name = "true|false")]
     public_uploads: Option<bool>,
     /// Whether new files are compressed on disk, if that saves space
-    #[arg(long, value_name = "true|false")]
+    #[arg(long, value_name = "true|false", value_parser = clap::builder::BoolishValueParser::new())]
     compression: Option<bool>,
     #[command(flatten)]
     connection: Connection,

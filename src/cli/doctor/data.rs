@@ -1,10 +1,13 @@
-//! The first check of `doctor`: whether the files of the whole network have their copies.
+//! The first check of `doctor`: whether the files of the whole network have their copies, and at what cost.
 
-use gossip_cdn_schema::health::HealthResponse;
+use gossip_cdn_model::layout::code::Code;
+use gossip_cdn_schema::health::{HealthResponse, Storage};
+use gossip_cdn_schema::placement::PlacementResponse;
 
 use super::Finding;
 use crate::error::CommandError;
 use crate::health::REPLACE_LOST;
+use crate::screen::bytes;
 
 const CHECK: &str = "data";
 
@@ -34,12 +37,42 @@ pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Find
     })
 }
 
+/// Whether the nodes can hold their erasure code. Without one, suggests a code that would free a quarter of the space.
+pub(super) fn code(placement: &PlacementResponse, stored: Storage) -> Option<Finding> {
+    if let Some(why) = &placement.code_error {
+        let detail = "the nodes can no longer hold their erasure code, so new files get whole copies, and lost shards may stay lost";
+        return Some(Finding::fault("code", detail, why));
+    }
+    if let Some(code) = &placement.code {
+        let live = placement.nodes.iter().filter(|node| node.live && node.space > 0 && node.owner_uses.is_none()).count();
+        if live < code.parse::<Code>().ok()?.width() {
+            let detail = format!("the {live} live nodes are too few for code={code}, so the missing shards cannot be rebuilt");
+            return Some(Finding::warning("code", detail, "start the nodes that are down, replace them, or set a smaller code"));
+        }
+        let detail = format!("code={code}; files take {} of {} of usable space", bytes(stored.bytes), bytes(placement.usable_space?));
+        return Some(Finding::fine("code", detail));
+    }
+    let code: Code = placement.cheapest_code.as_ref()?.parse().ok()?;
+    let copies: u64 = placement.copies.parse().ok()?;
+    let as_shards = code.shard_size(stored.codable_bytes).saturating_mul(code.width() as u64);
+    let freed = stored.codable_bytes.saturating_mul(copies).saturating_sub(as_shards);
+    let detail = format!("`gossip-cdn data settings code={code}` would free about {}, and survive as many lost nodes", bytes(freed));
+    (freed > stored.bytes.saturating_mul(copies) / 4).then(|| Finding::fine("code", detail))
+}
+
 #[cfg(test)]
 mod tests {
     use gossip_cdn_schema::health::FileCounts;
 
     use super::*;
     use crate::doctor::Verdict;
+
+    #[test]
+    fn a_code_is_suggested_only_if_it_frees_a_quarter() {
+        let placement = PlacementResponse { copies: "3".into(), cheapest_code: Some("4+2".into()), ..PlacementResponse::default() };
+        let is_suggested = |codable_bytes| code(&placement, Storage { bytes: 1000, codable_bytes, ..Storage::default() }).is_some();
+        assert_eq!([0, 450, 550].map(is_suggested), [false, false, true]);
+    }
 
     #[test]
     fn an_old_count_is_never_fine_but_its_losses_still_count() {
@@ -52,7 +85,7 @@ mod tests {
             (Some(FileCounts { unavailable: 1, ..safe }), false, Verdict::Fault),
             (Some(FileCounts { lost: 1, ..safe }), true, Verdict::Fault),
         ] {
-            let health = HealthResponse { summary: String::new(), files, counted: None, counting, partial: false };
+            let health = HealthResponse { summary: String::new(), files, storage: None, counted: None, counting, partial: false };
             assert_eq!(check(Ok(health)).unwrap().verdict, verdict, "{files:?}, {counting}");
         }
     }

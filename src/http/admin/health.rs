@@ -9,7 +9,7 @@ use actix_web::{HttpRequest, HttpResponse, get};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_schema::blobs::BlobResponse;
-use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse};
+use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse, Storage};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::health::{CheckedFile, HealthReport, Safety};
 use gossip_cdn_service::{Error, Service};
@@ -59,11 +59,12 @@ pub(crate) async fn health(_may: MayRead, query: Query<HealthQuery>, service: Da
     let (report, counting) = service.health.report(query.fresh.as_deref().is_some_and(is_set)).await?;
     let (summary, partial) = (summary(report, counting, service.now()), report.is_some_and(|report| report.is_partial));
     let (files, counted) = report.map(|report| (report.files, rfc3339(report.began))).unzip();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, counted, counting, partial }))
+    let storage = report.map(|report| report.storage);
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, storage, counted, counting, partial }))
 }
 
 fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> String {
-    let Some(HealthReport { files, fewest_copies, began, is_partial }) = report else {
+    let Some(HealthReport { files, fewest_copies, storage, began, is_partial }) = report else {
         return match is_counting {
             true => "The copies of the files have not been counted yet.".to_owned(),
             false => "This node is not ready, so it cannot tell whether the files have their copies.".to_owned(),
@@ -74,7 +75,7 @@ fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> St
         Some(2) => " This network keeps only two copies of a file.",
         _ => "",
     };
-    let (files, time) = (files.summary() + caveat, rfc3339(began));
+    let (files, time) = (files.summary() + caveat + &storage.summary(), rfc3339(began));
     if is_partial {
         format!("{files} That covers only the files that have been counted so far.")
     } else if is_counting {
@@ -133,6 +134,20 @@ pub(super) async fn register(registry: &mut Registry, service: &Service) -> Resu
         files.get_or_create(&[("state", state)]).set(count);
     }
     registry.register("files", "Blobs and objects of the whole network, by the state of their copies", files);
+    let Storage { may_lose_nodes, bytes, converting_bytes, .. } = report.storage;
+    registry.register(
+        "files_stored_bytes",
+        "Size of all files of the network after compression, without further copies",
+        ConstGauge::new(bytes),
+    );
+    registry.register(
+        "files_converting_bytes",
+        "The part of that size which is not yet stored as the setting `code` asks",
+        ConstGauge::new(converting_bytes),
+    );
+    if let Some(nodes) = may_lose_nodes {
+        registry.register("may_lose_nodes", "How many more nodes the network may lose without losing a file", ConstGauge::new(nodes));
+    }
     let began = ConstGauge::new(report.began.0 / 1000);
     registry.register("files_counted_timestamp_seconds", "Unix time at which the last count of the files began", began);
     Ok(())

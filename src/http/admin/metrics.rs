@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::io::{LogStatus, MemberView, Misbehaviour, Status};
-use gossip_cdn_protocol::model::layout::PlacementStatus;
+use gossip_cdn_protocol::model::layout::{PlacementStatus, capacity};
 use gossip_cdn_protocol::{MemberState, NodeId, wire};
 use gossip_cdn_schema::status::disks::{DiskResponse, DiskState, DisksResponse};
 use gossip_cdn_server::endpoints::Ready;
@@ -187,6 +187,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
         ("payloads", "Payloads (blob contents) stored on this node", usage.payloads),
         ("payload_bytes", "Total size of the payloads stored on this node, in bytes", usage.payload_bytes),
         ("cache_bytes", "Bytes of cached payloads, which may be evicted", usage.cached_bytes),
+        ("shards", "Shards of erasure-coded blocks among the payloads of this node", usage.shards),
         ("space_bytes", "Storage capacity of this node, in bytes", store.space),
         ("object_store_unsent_bytes", "Bytes waiting to be uploaded to the object store", usage.remote.unwrap_or_default().unsent_bytes),
         ("object_store_failing", "1 while requests to the object store are failing", store.is_remote_tier_failing.into()),
@@ -212,6 +213,9 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
         ("uptime_seconds", "Seconds since the node started", service.uptime().as_secs()),
     ];
     register_gauges(registry, &shown);
+    if let Some(bytes) = capacity::usable_space(placement.settings, &placement.candidates) {
+        register_gauges(registry, &[("usable_space_bytes", "Bytes of large files that the whole network can hold", bytes)]);
+    }
 }
 
 /// The state of the log that orders writes and messages.

@@ -3,7 +3,7 @@
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, get, post};
-use gossip_cdn_protocol::model::layout::LayoutChange;
+use gossip_cdn_protocol::model::layout::{LayoutChange, SettingsChange};
 use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
@@ -20,8 +20,10 @@ pub(crate) struct PlacementQuery {
     copies: Option<String>,
     /// How long a node may be offline, in seconds, before its data is replicated to other nodes.
     away: Option<u32>,
-    /// `true` starts moving this node's data to other nodes, and `false` cancels that. Cannot be combined with `copies`
-    /// or `away`.
+    /// The erasure code for large blocks, such as `4+2`, or `off`.
+    code: Option<String>,
+    /// `true` starts moving this node's data to other nodes, and `false` cancels that. Cannot be combined with the
+    /// settings.
     drain: Option<bool>,
 }
 
@@ -45,10 +47,13 @@ pub(crate) async fn change_placement(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let copies = query.copies.as_deref().map(str::parse).transpose()?;
-    let change = match (copies.is_some() || query.away.is_some(), query.drain) {
-        (true, None) => LayoutChange::Settings(copies, query.away),
+    // A plus sign that was not escaped arrives as a space.
+    let code = query.code.as_ref().map(|code| (code != "off").then(|| code.replace(' ', "+").parse()).transpose()).transpose()?;
+    let settings = SettingsChange { copies, away: query.away, code };
+    let change = match (settings != SettingsChange::default(), query.drain) {
+        (true, None) => LayoutChange::Settings(settings),
         (false, Some(draining)) => LayoutChange::Drain(draining),
-        _ => return Err(Error::Invalid("bad-query", "Specify `copies`, `away` or both, or specify `drain` alone.".to_owned()).into()),
+        _ => return Err(Error::Invalid("bad-query", "Specify any of `copies`, `code` and `away`, or `drain` alone.".to_owned()).into()),
     };
     service.change_layout(change).await?;
     Ok(answer(&service).await?)

@@ -7,11 +7,13 @@
 //! 1. The first keeper is a node of the founder (the owner who created the network). As far as possible, no two keepers
 //!    are in the same zone (failure domain) or belong to the same guest (an owner other than the founder).
 //! 2. A node without room for a payload is skipped, unless it already stores a replica of that payload.
+//! 3. Only the founder's nodes keep shards. If they are in several zones, a zone gets no more shards than may be lost.
 
 use std::collections::BTreeSet;
 
 use crate::ids::{ContentHash, NodeId};
 use crate::layout::Offer;
+use crate::layout::code::Code;
 use crate::owner::OwnerId;
 
 /// A node that may keep payloads.
@@ -33,6 +35,11 @@ impl Candidate {
         let drawn = blake3::keyed_hash(&hash.0, self.id.0.as_bytes());
         let bits = u64::from_be_bytes(std::array::from_fn(|n| drawn.as_bytes()[n])) >> 11;
         -((bits + 1) as f64 / (1_u64 << 53) as f64).ln() / self.offer.space as f64
+    }
+
+    /// Whether it takes part in keeping shards.
+    pub fn takes_shards(&self) -> bool {
+        self.owner == OwnerId::FOUNDER && self.offer.gives()
     }
 
     fn shares_guest(&self, other: &Self) -> bool {
@@ -73,6 +80,18 @@ impl<'candidates> Ranking<'candidates> {
         chosen.into_iter().map(|candidate| candidate.id).collect()
     }
 
+    /// At most `code.width()` keepers of shards among the able candidates, and whether they can hold the code. If their
+    /// zones cannot, they are filled up regardless, so that lost shards are still rebuilt.
+    pub fn shard_keepers(&self, code: Code, is_able: impl Fn(&Candidate) -> bool) -> (Vec<NodeId>, bool) {
+        let able = || self.0.iter().copied().filter(|candidate| candidate.takes_shards() && is_able(candidate));
+        let mut keepers = within_zones(code, self.0.iter().copied(), able());
+        let hold_code = keepers.len() >= code.width();
+        let others = Vec::from_iter(able().map(|candidate| candidate.id).filter(|id| !keepers.contains(id)));
+        keepers.extend(others);
+        keepers.truncate(code.width());
+        (keepers, hold_code)
+    }
+
     /// The nodes that may be keepers of a payload of that size, depending on what the full ones keep already.
     pub fn possible_keepers(&self, copies: usize, size: u64) -> Vec<NodeId> {
         let (first, roomy) = (self.keepers(copies, |_| true), self.keepers(copies, |candidate| candidate.offer.fits(size)));
@@ -83,6 +102,28 @@ impl<'candidates> Ranking<'candidates> {
         };
         self.0.iter().enumerate().filter(|(rank, candidate)| may_keep(*rank, candidate)).map(|(_, candidate)| candidate.id).collect()
     }
+}
+
+/// Those of `nodes` whose shards count in a network of `all` candidates, by rule 3. Within a zone the first ones do.
+pub fn within_zones<'a>(
+    code: Code,
+    all: impl IntoIterator<Item = &'a Candidate>,
+    nodes: impl Iterator<Item = &'a Candidate>,
+) -> Vec<NodeId> {
+    let most = most_in_a_zone(code, all);
+    let mut counted: Vec<&Candidate> = Vec::new();
+    for node in nodes.filter(|node| node.owner == OwnerId::FOUNDER) {
+        if counted.iter().filter(|other| other.shares_zone(node)).count() < most {
+            counted.push(node);
+        }
+    }
+    counted.into_iter().map(|candidate| candidate.id).collect()
+}
+
+/// How many shards of a block one zone may have.
+pub(super) fn most_in_a_zone<'a>(code: Code, candidates: impl IntoIterator<Item = &'a Candidate>) -> usize {
+    let zones = candidates.into_iter().filter(|candidate| candidate.takes_shards()).filter_map(|candidate| candidate.offer.zone.as_ref());
+    if BTreeSet::from_iter(zones).len() > 1 { code.parity() } else { usize::MAX }
 }
 
 /// Whether the word of nodes with these owners stands for so many copies. All nodes of a guest count once, and guests

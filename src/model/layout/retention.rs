@@ -14,6 +14,7 @@
 //!    of an undecided write.
 //! 5. Only [`KeepingChange::HandOff`] turns a claimed copy into cache ([`References::allow_handoff`]).
 //! 6. A payload whose collection is **deferred** stays as if it were pinned ([`KeepingChange::Defer`]).
+//! 7. Whatever refers to a block also keeps its **shards**. A shard is never cache: its handoff deletes it.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::blocks::Block;
 use crate::ids::{BlobId, ContentHash};
 use crate::item::{RecordKey, StateHash};
+use crate::layout::code::{Piece, Shard};
 use crate::object::Object;
 use crate::object::archive::{self, ObjectVersionId};
 use crate::planted::{Bug, is_planted};
@@ -35,6 +37,15 @@ pub struct LocalCopy {
     pub size: u64,
     /// Whether it is kept. If not, it is cache.
     pub is_kept: bool,
+}
+
+/// A shard that is here durably.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LocalShard {
+    /// Which one it is.
+    pub shard: Shard,
+    /// The payload that holds it.
+    pub file: Block,
 }
 
 /// A hash of all records in which a live version names one payload.
@@ -54,9 +65,9 @@ impl Names {
 pub enum KeepingChange {
     /// The copy is kept, if it is still here.
     Keep,
-    /// The copy becomes cache, unless a write pins it, an undecided write names it, or its names are no
-    /// longer these.
-    HandOff(Names),
+    /// A whole copy becomes cache, and a shard is deleted. Nothing happens unless
+    /// [`References::allow_handoff`] still holds for these names.
+    HandOff(Piece, Names),
     /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of the versions that
     /// it covers go.
     Waive,
@@ -76,6 +87,8 @@ pub struct Space {
     pub room: u64,
     /// Whether any copy is cache.
     pub has_cache: bool,
+    /// Whether it knows of any shard of its own, intact or not.
+    pub has_shards: bool,
 }
 
 /// What refers to one payload in a store.
@@ -102,10 +115,11 @@ impl References {
         !self.are_durable() && !self.is_in_use
     }
 
-    /// Whether a kept copy may become cache. The keepers have `confirmed` their copies for those names, and the
+    /// Whether a piece may be handed off. The keepers have `confirmed` their pieces for those names, and the
     /// payload has the `current` ones here.
-    pub fn allow_handoff(self, confirmed: Names, current: Option<Names>) -> bool {
-        !self.is_pinned && !self.is_deferred && !self.is_in_use && current == Some(confirmed)
+    pub fn allow_handoff(self, piece: Piece, confirmed: Names, current: Option<Names>) -> bool {
+        let is_needed_whole = piece == Piece::Whole && (self.is_pinned || self.is_in_use);
+        !is_needed_whole && !self.is_deferred && current == Some(confirmed)
     }
 }
 
@@ -262,10 +276,10 @@ mod tests {
     fn a_pin_a_use_or_another_name_prevents_a_handoff() {
         let names = |state| Names::and(None, RecordKey { hash: KeyHash(1), blob: BLOB }, StateHash(state));
         let claimed = References { is_claimed: true, ..References::default() };
-        assert!(claimed.allow_handoff(names(1), Some(names(1))));
-        assert!(!claimed.allow_handoff(names(1), Some(names(2))));
-        assert!(!References { is_pinned: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
-        assert!(!References { is_deferred: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
-        assert!(!References { is_in_use: true, ..claimed }.allow_handoff(names(1), Some(names(1))));
+        assert!(claimed.allow_handoff(Piece::Whole, names(1), Some(names(1))));
+        assert!(!claimed.allow_handoff(Piece::Whole, names(1), Some(names(2))));
+        assert!(!References { is_pinned: true, ..claimed }.allow_handoff(Piece::Whole, names(1), Some(names(1))));
+        assert!(!References { is_deferred: true, ..claimed }.allow_handoff(Piece::Whole, names(1), Some(names(1))));
+        assert!(!References { is_in_use: true, ..claimed }.allow_handoff(Piece::Whole, names(1), Some(names(1))));
     }
 }

@@ -157,6 +157,7 @@ impl<S: Store> Node<S> {
         for (key, before, record) in changes {
             self.writes.on_change_outside_log(&self.records, (key.blob, &before, &record));
             self.writes.on_record_changed(&self.log, (key.blob, &before, &record), &mut persist);
+            self.placement.on_record_changed(persist_id, key, &before);
             let state = self.records.put(key, &before, record.clone(), persist_id, own);
             after.keys.push(key);
             persist.records.push(RecordChange { key, record, state });

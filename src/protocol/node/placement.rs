@@ -140,6 +140,13 @@ impl<S: Store> Node<S> {
     ) {
         if self.writes.on_fetched(transfer, &results) {
             self.counters.payloads_fetched += results.iter().filter(|(_, result)| result.is_ok()).count() as u64;
+            // The write may have been decided meanwhile, and its repair round has then not seen this copy.
+            for (hash, _) in results {
+                self.placement.reconsider(hash, now.instant);
+            }
+            return;
+        }
+        if self.placement.on_shard_fetched(transfer, results.iter().any(|(_, result)| result.is_ok()), now.instant) {
             return;
         }
         let Some(holder) = self.transfers.holder(transfer) else { return };
@@ -238,12 +245,13 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Whether this node has a payload. Of several blocks it must have some, and all that it has to keep.
+    /// Whether this node has a piece of a payload. Of several blocks it must have some, and all that it has to keep.
     pub(super) fn holds(&self, &Holds { hash, list }: &Holds) -> Result<bool, StoreError> {
-        let Some(blob) = list else { return self.records.holds(hash) };
+        let has_piece = |hash| Ok(self.records.holds(hash)? || !self.records.store().shards(hash)?.is_empty());
+        let Some(blob) = list else { return has_piece(hash) };
         let (record, mut has_any) = (self.records.record(self.records.key(blob))?, false);
         for block in record.payloads().filter(|payload| payload.hash == hash).take(1).flat_map(Payload::blocks) {
-            if self.records.holds(block.hash)? {
+            if has_piece(block.hash)? {
                 has_any = true;
             } else if self.placement.is_keeper(self.id(), block.hash, block.size) {
                 return Ok(false);
@@ -302,7 +310,8 @@ impl<S: Store> Node<S> {
                 // The version was covered meanwhile, so this node does not need these bytes.
                 Choice::Holder(_) if self.records.writer_of(&missing)?.is_none() => reply_no_holder(self.transfers.drop_want(hash), out),
                 Choice::Holder(from) => match self.transfers.start(hash, from, &self.membership, now.instant) {
-                    Some(fetch) => {
+                    Some(mut fetch) => {
+                        fetch.shard_holders = self.placement.shard_holders(&self.membership, missing.block());
                         self.counters.fetches += 1;
                         out.push(Output::Fetch(fetch));
                     }
@@ -378,6 +387,9 @@ impl<S: Store> Node<S> {
                 // A newcomer takes its share by repair rounds, which know the holders and keep the repair rate.
                 if via == Via::Snapshot && self.placement.copies().is_some() || !self.placement.is_keeper(self.id(), block.hash, block.size)
                 {
+                    continue;
+                }
+                if self.placement.will_code(*key, record, block.size) {
                     continue;
                 }
                 // A snapshot names more payloads than can be wanted at a time; the refill takes the others from the

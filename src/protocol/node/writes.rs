@@ -215,6 +215,7 @@ impl<S: Store> Node<S> {
         }
         for (requester, before, change) in changed.into_values() {
             self.writes.on_record_changed(&self.log, (change.key.blob, &before, &change.record), persist);
+            self.placement.on_record_changed(persist.id, change.key, &before);
             if requester != self.id() {
                 self.want_payloads(now, requester, &[(change.key, before, change.record.clone())], Via::Given)?;
             }

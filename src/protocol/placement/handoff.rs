@@ -14,7 +14,11 @@
 //!    commit has no effect if the records that reference the payload have changed meanwhile. The mark is removed after
 //!    the commit, or when the node abandons the handoff.
 //!
-//! "Enough" is the network's replication factor, no matter how few nodes this node can reach.
+//! "Enough" is the network's replication factor, no matter how few nodes this node can reach. For a block with
+//! an erasure code, it is [`crate::model::layout::holdings::Holdings::suffice_for`].
+//!
+//! Shards are handed off in the same way, and are then deleted. A node that keeps another piece of the same block asks
+//! itself like any other keeper. Its own whole copy is enough for its shards, because no loss takes only one of them.
 //!
 //! Concurrent handoffs are safe. When the last of them asks for confirmations, all the other copies being handed off
 //! are already marked. So its confirmations come only from nodes that keep their copies.
@@ -22,12 +26,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::replica_count::holdings_in;
 use super::{Context, Effect, Pending, Placement, PlacementPurpose};
 use crate::calls::PeerCall;
-use crate::io::{Outbox, Output, Persist};
+use crate::io::{Inquirer, Outbox, Output, Persist};
 use crate::membership::{Membership, allowance};
+use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
+use crate::model::layout::code::{Code, Piece};
 use crate::model::layout::rendezvous::suffice;
 use crate::model::layout::retention::{KeepingChange, Names};
 use crate::model::time::Instant;
@@ -50,18 +57,28 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 /// Most questions for which a node reads at once.
 const MAX_READINGS: usize = 4;
 
+/// The pieces of one payload that this node wants to hand off.
+#[derive(Debug)]
+pub(super) struct Surplus {
+    pub(super) pieces: Vec<Piece>,
+    /// The nodes to ask. This one may be among them.
+    pub(super) keepers: Vec<NodeId>,
+    /// The code that the payload should have.
+    pub(super) code: Option<Code>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Handoff {
     /// The marked copies: at most those of one repair round.
-    marked: BTreeMap<ContentHash, Names>,
+    marked: BTreeMap<ContentHash, (Names, Surplus)>,
     /// The number of the open question, and when it was asked.
     question: Option<(u64, Instant)>,
     /// The keepers whose answers are still to come.
     open: BTreeSet<NodeId>,
-    /// The keepers that said "here".
-    here: BTreeMap<ContentHash, BTreeSet<NodeId>>,
-    /// The questions of peers for which the disk reads, with the account of each peer.
-    readings: BTreeMap<PeerCall, (NodeId, HandoffRequest)>,
+    /// What the keepers have confirmed.
+    here: BTreeMap<NodeId, Keeps>,
+    /// The questions for which the disk reads, with the account of each inquirer.
+    readings: BTreeMap<Inquirer, (NodeId, HandoffRequest)>,
     /// Until when large payloads count as whole. The speed of the disk bounds them.
     whole: BTreeMap<ContentHash, Instant>,
 }
@@ -75,15 +92,26 @@ impl Handoff {
         self.question.map(|(_, asked)| asked + ANSWER_TIMEOUT)
     }
 
-    fn is_marked(&self, hash: ContentHash) -> bool {
+    fn is_marked(&self, hash: ContentHash, piece: Piece) -> bool {
         let is_ignored = is_planted(Bug::NoMark) || is_planted(Bug::MarkAfterAsking) && self.question.is_some();
-        self.marked.contains_key(&hash) && !is_ignored
+        self.marked.get(&hash).is_some_and(|(_, surplus)| surplus.pieces.contains(&piece)) && !is_ignored
+    }
+
+    /// The pieces of a payload that are kept here and not marked, each with its file. The shards come first.
+    fn staying(&self, store: &impl Store, hash: ContentHash, inquirer: Inquirer) -> Result<Vec<(Piece, Block)>, StoreError> {
+        let shards = store.shards(hash)?.into_iter().map(|local| (Piece::Shard(local.shard), local.file));
+        let copy = store.copy(hash)?.filter(|copy| copy.is_kept || is_planted(Bug::CacheCounted));
+        let pieces = shards.chain(copy.map(|copy| (Piece::Whole, Block { hash, size: copy.size })));
+        let ignores_marks = is_planted(Bug::OwnMarkedPiece) && matches!(inquirer, Inquirer::Own(_));
+        Ok(pieces.filter(|(piece, _)| ignores_marks || !self.is_marked(hash, *piece)).collect())
     }
 
     /// A keeper has answered the question with that number. A failed call is an empty answer.
     pub(super) fn on_answer(&mut self, peer: NodeId, number: u64, answer: Keeps) {
         if self.question.is_some_and(|(open, _)| open == number) && self.open.remove(&peer) {
-            answer.hashes.into_iter().for_each(|hash| _ = self.here.entry(hash).or_default().insert(peer));
+            let here = self.here.entry(peer).or_default();
+            here.hashes.extend(answer.hashes);
+            here.shards.extend(answer.shards);
         }
     }
 
@@ -97,60 +125,81 @@ impl Handoff {
 
     /// The node stops, so it answers no more questions.
     pub(super) fn refuse_all(&mut self, out: &mut Outbox) {
-        out.extend(std::mem::take(&mut self.readings).into_keys().map(|call| Output::Answer(call, Err(BUSY))));
+        for inquirer in std::mem::take(&mut self.readings).into_keys() {
+            if let Inquirer::Peer(call) = inquirer {
+                out.push(Output::Answer(call, Err(BUSY)));
+            }
+        }
     }
 }
 
 impl Placement {
-    /// Whether the copies of these different peers are enough for the network.
-    pub(super) fn suffice<'a>(&self, members: &Membership, peers: impl IntoIterator<Item = &'a NodeId>) -> bool {
-        let owners = peers.into_iter().filter_map(|id| members.owner_of(*id));
-        self.settings().copies.number().is_some_and(|copies| suffice(owners, copies))
+    /// Whether the whole copies of these different peers are enough for the network.
+    pub(super) fn suffice(&self, members: &Membership, peers: impl Iterator<Item = NodeId>) -> bool {
+        self.settings().copies.number().is_some_and(|copies| suffice(peers.filter_map(|id| members.owner_of(id)), copies))
     }
 
-    /// Marks copies, and asks their keepers.
-    pub(super) fn begin_handoff(
-        &mut self,
-        cx: &mut Context<'_, impl Store>,
-        copies: Vec<(&Missing, Vec<NodeId>)>,
-    ) -> Result<(), StoreError> {
-        let (mut questions, mut bytes) = (BTreeMap::<NodeId, BTreeMap<_, _>>::new(), 0);
-        for (&Missing { hash, size, .. }, keepers) in copies {
+    /// Marks pieces, and asks their keepers.
+    pub(super) fn begin_handoff(&mut self, cx: &mut Context<'_, impl Store>, leaving: Vec<(&Missing, Surplus)>) -> Result<(), StoreError> {
+        let mut questions = BTreeMap::<NodeId, BTreeMap<_, _>>::new();
+        let mut bytes = 0;
+        for (&Missing { hash, size, .. }, surplus) in leaving {
             if bytes > 0 && bytes + size > MAX_READ {
                 self.repair_queue.hurry(hash, cx.now.instant);
             } else if let Some(names) = cx.records.store().names(hash)? {
                 bytes += size;
-                self.handoff.marked.insert(hash, names);
-                keepers.into_iter().for_each(|keeper| _ = questions.entry(keeper).or_default().insert(hash, names));
+                for keeper in &surplus.keepers {
+                    questions.entry(*keeper).or_default().insert(hash, names);
+                }
+                self.handoff.marked.insert(hash, (names, surplus));
             }
         }
         let number = cx.ids.next();
         self.handoff.question = self.handoff.is_under_way().then_some((number, cx.now.instant));
-        for (peer, copies) in questions {
-            if cx.call(peer, Request::Handoff(HandoffRequest { copies }), PlacementPurpose::Handoff(number)) {
-                self.handoff.open.insert(peer);
-            }
+        for (keeper, copies) in questions {
+            let request = HandoffRequest { copies };
+            let is_asked = if keeper == cx.me() {
+                self.begin_reading(cx, keeper, Inquirer::Own(number), request)?
+            } else {
+                cx.call(keeper, Request::Handoff(request), PlacementPurpose::Handoff(number))
+            };
+            self.handoff.open.extend(is_asked.then_some(keeper));
         }
         Ok(())
     }
 
-    /// When all keepers have answered or the time is up, hands off the copies that enough of them have.
-    pub(super) fn end_handoff(&mut self, cx: &mut Context<'_, impl Store>) {
+    /// When all keepers have answered or the time is up, hands off the pieces for which they have enough.
+    pub(super) fn end_handoff(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         let Handoff { question, open, .. } = &mut self.handoff;
-        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT) else { return };
+        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT) else {
+            return Ok(());
+        };
         open.clear();
-        let Handoff { marked, here, .. } = &self.handoff;
-        let is_safe =
-            |hash| cx.now.instant <= asked + CONFIRMATION_TTL && here.get(hash).is_some_and(|peers| self.suffice(cx.members, peers));
-        let keeping: Vec<_> =
-            marked.iter().filter(|(hash, _)| is_safe(*hash)).map(|(hash, names)| (*hash, KeepingChange::HandOff(*names))).collect();
-        if keeping.is_empty() {
-            return self.handoff.unmark();
+        let mut keeping = Vec::new();
+        let mut changed = Vec::new();
+        for (&hash, (names, surplus)) in &self.handoff.marked {
+            if cx.now.instant <= asked + CONFIRMATION_TTL && self.is_confirmed(cx, hash, surplus.code) {
+                keeping.extend(surplus.pieces.iter().map(|piece| (hash, KeepingChange::HandOff(*piece, *names))));
+                changed.extend(cx.records.store().shards(hash)?.iter().map(|local| local.file.hash));
+            }
         }
-        self.persist(cx, Persist { keeping, ..Persist::default() }, Pending { unmarks: true, ..Pending::default() });
+        if keeping.is_empty() {
+            self.handoff.unmark();
+        } else {
+            self.persist(cx, Persist { keeping, ..Persist::default() }, Pending { unmarks: true, changed, arranged: None });
+        }
+        Ok(())
     }
 
-    /// A peer wants to leave copies. The answer waits until the disk has read this node's.
+    fn is_confirmed(&self, cx: &Context<'_, impl Store>, hash: ContentHash, code: Option<Code>) -> bool {
+        let confirmed = holdings_in(&self.handoff.here, cx.members, hash);
+        match code {
+            Some(code) => self.settings().code == Some(code) && confirmed.suffice_for(code, &self.candidates),
+            None => confirmed.has(cx.me(), Piece::Whole) || self.suffice(cx.members, confirmed.wholes()),
+        }
+    }
+
+    /// A peer wants to leave pieces. The answer waits until the disk has read this node's.
     pub(crate) fn on_handoff(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -158,47 +207,68 @@ impl Placement {
         call: PeerCall,
         asked: HandoffRequest,
     ) -> Result<(), StoreError> {
-        let (account, Handoff { readings, whole, .. }) = (cx.members.account(peer), &mut self.handoff);
-        if readings.len() >= MAX_READINGS || readings.values().any(|(other, _)| *other == account) {
+        if !self.begin_reading(cx, peer, Inquirer::Peer(call), asked)? {
             cx.output(Output::Answer(call, Err(BUSY)));
-            return Ok(());
         }
-        whole.retain(|_, until| *until > cx.now.instant);
-        let (mut unread, mut bytes) = (Vec::new(), 0);
-        for hash in asked.copies.keys().filter(|hash| !whole.contains_key(hash)) {
-            if let Some(copy) = cx.records.store().copy(*hash)?.filter(|_| bytes <= MAX_READ) {
-                bytes += copy.size;
-                unread.push(*hash);
-            }
-        }
-        readings.insert(call, (account, asked));
-        cx.effects.push(Effect::Charge(peer, allowance::of_reading(bytes)));
-        cx.output(Output::Inspect(call, unread));
         Ok(())
     }
 
-    /// The disk has read copies for a peer's question, and found these whole.
+    /// Has the disk read the pieces that a node asks about. Returns false if it is busy.
+    fn begin_reading(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        from: NodeId,
+        inquirer: Inquirer,
+        asked: HandoffRequest,
+    ) -> Result<bool, StoreError> {
+        let account = if from == cx.me() { from } else { cx.members.account(from) };
+        let state = &mut self.handoff;
+        if state.readings.len() >= MAX_READINGS || state.readings.values().any(|(other, _)| *other == account) {
+            return Ok(false);
+        }
+        state.whole.retain(|_, until| *until > cx.now.instant);
+        let mut unread = Vec::new();
+        let mut bytes = 0;
+        for hash in asked.copies.keys() {
+            for (_, file) in state.staying(cx.records.store(), *hash, inquirer)? {
+                if bytes <= MAX_READ && !state.whole.contains_key(&file.hash) {
+                    bytes += file.size;
+                    unread.push(file.hash);
+                }
+            }
+        }
+        state.readings.insert(inquirer, (account, asked));
+        cx.effects.extend((from != cx.me()).then(|| Effect::Charge(from, allowance::of_reading(bytes))));
+        cx.output(Output::Inspect(inquirer, unread));
+        Ok(true)
+    }
+
+    /// The disk has read files for a question, and found these intact.
     pub(crate) fn on_inspected(
         &mut self,
         cx: &mut Context<'_, impl Store>,
-        call: PeerCall,
+        inquirer: Inquirer,
         read: &[ContentHash],
     ) -> Result<(), StoreError> {
-        let (store, state) = (cx.records.store(), &mut self.handoff);
-        let Some((_, asked)) = state.readings.remove(&call) else { return Ok(()) };
+        let store = cx.records.store();
+        let state = &mut self.handoff;
+        let Some((_, asked)) = state.readings.remove(&inquirer) else { return Ok(()) };
         let mut here = Keeps::default();
         for (hash, names) in asked.copies {
-            let Some(copy) = store.copy(hash)? else { continue };
-            if read.contains(&hash) && copy.size > MAX_READ {
-                state.whole.insert(hash, cx.now.instant + REMEMBERED + Duration::from_secs(copy.size / SLOW_READ));
-            }
-            let is_whole = read.contains(&hash) || state.whole.contains_key(&hash);
-            let stays = (copy.is_kept || is_planted(Bug::CacheCounted)) && !state.is_marked(hash);
-            if is_whole && stays && (store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked)) {
-                here.hashes.insert(hash);
+            for (piece, file) in state.staying(store, hash, inquirer)? {
+                if read.contains(&file.hash) && file.size > MAX_READ {
+                    state.whole.insert(file.hash, cx.now.instant + REMEMBERED + Duration::from_secs(file.size / SLOW_READ));
+                }
+                let is_intact = read.contains(&file.hash) || state.whole.contains_key(&file.hash);
+                if is_intact && (store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked)) {
+                    here.insert(hash, piece);
+                }
             }
         }
-        cx.effects.push(Effect::Answer(call, Answer::Keeps(here)));
+        match inquirer {
+            Inquirer::Peer(call) => cx.effects.push(Effect::Answer(call, Answer::Keeps(here))),
+            Inquirer::Own(number) => state.on_answer(cx.me(), number, here),
+        }
         Ok(())
     }
 }

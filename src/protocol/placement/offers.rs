@@ -21,7 +21,9 @@ use crate::membership::allowance;
 use crate::model::error::StoreError;
 use crate::model::horizon::MODEST;
 use crate::model::ids::NodeId;
+use crate::model::layout::capacity::{self, Misfit};
 use crate::model::layout::rendezvous::Candidate;
+use crate::model::layout::retention::Space;
 use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutError, NetworkSettings, Offer};
 use crate::model::member::MemberState;
 use crate::model::owner::OwnerId;
@@ -36,18 +38,50 @@ const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 impl Placement {
     /// An operator changes the layout. The reply waits for the disk.
     pub(crate) fn on_layout_change(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, change: LayoutChange) {
-        let (held, refusal) = (self.settings(), |error| Output::Reply(call, Reply::Layout(Err(error))));
-        match change {
-            LayoutChange::Settings(..) if cx.members.me().owner() != OwnerId::FOUNDER => return cx.output(refusal(LayoutError::Guest)),
-            LayoutChange::Drain(true) if held.copies == CopyCount::All => return cx.output(refusal(LayoutError::AllCopies)),
-            LayoutChange::Settings(copies, away) => {
-                let (copies, away) = (copies.unwrap_or(held.copies), away.unwrap_or(held.away));
-                self.layout.settings = Some(NetworkSettings { serial: cx.now.wall.0.max(held.serial + 1), copies, away });
-            }
-            LayoutChange::Drain(draining) => self.next_offer(cx.me()).draining = draining,
+        if let Err(error) = self.change_layout(cx, change) {
+            return cx.output(Output::Reply(call, Reply::Layout(Err(error))));
         }
         self.renew_offer(cx);
         self.announce_layout(cx, Some(call));
+    }
+
+    fn change_layout(&mut self, cx: &Context<'_, impl Store>, change: LayoutChange) -> Result<(), LayoutError> {
+        let held = self.settings();
+        let is_founder = cx.members.me().owner() == OwnerId::FOUNDER;
+        match change {
+            LayoutChange::Settings(_) if !is_founder => return Err(LayoutError::Guest),
+            LayoutChange::Drain(true) if held.copies == CopyCount::All => return Err(LayoutError::AllCopies),
+            LayoutChange::Settings(change) => {
+                let settings = NetworkSettings {
+                    serial: cx.now.wall.0.max(held.serial + 1),
+                    copies: change.copies.unwrap_or(held.copies),
+                    away: change.away.unwrap_or(held.away),
+                    code: change.code.unwrap_or(held.code),
+                };
+                self.check_code(settings).map_err(LayoutError::Code)?;
+                self.layout.settings = Some(settings);
+            }
+            LayoutChange::Drain(draining) => {
+                if let Some(code) = held.code.filter(|_| draining && is_founder) {
+                    let others = Vec::from_iter(self.candidates.iter().filter(|candidate| candidate.id != cx.me()).cloned());
+                    capacity::check_nodes(code, &others).map_err(LayoutError::Needed)?;
+                }
+                self.next_offer(cx.me()).draining = draining;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the code of new settings. The other settings can still change when the nodes have become too few for it.
+    fn check_code(&self, new: NetworkSettings) -> Result<(), Misfit> {
+        let Some(code) = new.code else { return Ok(()) };
+        capacity::check_copies(code, new.copies)?;
+        match self.settings() {
+            // The nodes have made no offers yet.
+            NetworkSettings { copies: CopyCount::All, .. } => Err(Misfit::AllCopies),
+            held if held.code == new.code => Ok(()),
+            _ => capacity::check_nodes(code, &self.candidates),
+        }
     }
 
     /// Brings the layout up to date with this node's disk and with the members.
@@ -64,6 +98,7 @@ impl Placement {
             return Ok(());
         }
         self.next_capacity_check = cx.now.instant + CAPACITY_CHECK_INTERVAL;
+        self.has_shards = self.layout.settings.is_some() && cx.records.store().space().has_shards;
         let overdrawn = self.overdrawn_guests(cx.members, cx.records.store());
         if overdrawn != self.overdrawn {
             self.overdrawn = overdrawn;
@@ -75,7 +110,7 @@ impl Placement {
         } else if self.members != Some(cx.members.fingerprint()) {
             self.list_candidates(cx);
         }
-        if self.copies.is_some() {
+        if self.needs_repair() {
             for hash in cx.records.store().damaged(MAX_COUNTED)? {
                 self.repair_queue.include(hash, cx.now.instant);
             }
@@ -123,6 +158,7 @@ impl Placement {
     /// Derives the candidates from layout and members. If they have changed, all payloads are checked for repair.
     fn list_candidates(&mut self, cx: &mut Context<'_, impl Store>) {
         let (me, mine, copies) = (cx.me(), cx.members.me().owner(), self.settings().copies.number());
+        let code = self.settings().code;
         let candidate = |(id, offer): (&NodeId, &Offer)| {
             let member = cx.members.member(*id).filter(|member| member.state != MemberState::Forgotten)?;
             Some(Candidate { id: *id, owner: member.owner(), is_live: member.state.is_live(), offer: offer.clone() })
@@ -131,17 +167,20 @@ impl Placement {
         // A newcomer may hear of the members before their offers. It must not begin to fetch everything.
         let nodes = candidates.len().max(cx.members.live_count() + 1);
         let declines_some = !self.overdrawn.is_empty() || candidates.iter().any(|candidate| candidate.id == me && !candidate.offer.gives());
-        let copies = copies.filter(|copies| nodes > *copies || declines_some);
+        let copies = copies.filter(|copies| nodes > *copies || declines_some || code.is_some());
         candidates.retain(|candidate| candidate.is_live || !candidate.offer.away);
 
         let absent = candidates.iter().filter(|candidate| !candidate.is_live && [OwnerId::FOUNDER, candidate.owner].contains(&mine));
         self.absent = absent.map(|candidate| (candidate.id, self.absent.get(&candidate.id).copied().unwrap_or(cx.now.instant))).collect();
         let is_first = self.members.replace(cx.members.fingerprint()).is_none();
-        let has_changed = is_first || (copies, &candidates) != (self.copies, &self.candidates);
-        if has_changed && (copies.or(self.copies).is_some() || cx.records.store().space().has_cache) {
+        let has_changed = is_first || (copies, code, &candidates) != (self.copies, self.code, &self.candidates);
+        let has_surplus = |space: Space| space.has_cache || space.has_shards;
+        if has_changed && (copies.or(self.copies).is_some() || has_surplus(cx.records.store().space())) {
             self.repair_queue.sweep(cx.now.instant);
         }
-        (self.copies, self.candidates) = (copies, candidates);
+        self.copies = copies;
+        self.code = code;
+        self.candidates = candidates;
     }
 
     fn keep_layout(&mut self, cx: &mut Context<'_, impl Store>, arranged: Option<ClientCall>) {

@@ -64,7 +64,11 @@ impl Placement {
             let has_room = |candidate: &&Candidate| candidate.id == members.me().id || candidate.offer.fits(size.min(BLOCK_SIZE));
             // The blocks of a large file are spread over all nodes, but none gets a block twice.
             let total = giving().map(|candidate| u128::from(candidate.offer.most_room().min(size))).sum::<u128>();
-            if giving().filter(has_room).count() < needed || size > BLOCK_SIZE && total < u128::from(size) * needed as u128 {
+            let code = self.code_for_size(size).filter(|_| members.me().owner() == OwnerId::FOUNDER);
+            let stored = code
+                .map_or(u128::MAX, |code| u128::from(code.shard_size(size)) * code.width() as u128)
+                .min(u128::from(size) * needed as u128);
+            if giving().filter(has_room).count() < needed || size > BLOCK_SIZE && total < stored {
                 return Some(NoPlace::NetworkFull(needed));
             }
         }

@@ -4,7 +4,7 @@
 //! asks the likely holders whether they have a replica. If placement assigns the payload to this node, the node fetches
 //! it. If placement assigns it to other nodes (its keepers) and they already have it, the node starts a handoff, which
 //! turns its surplus replica into cache. The same procedure handles new uploads, failed nodes and nodes that are being
-//! drained.
+//! drained. `coding` has the same decision for blocks with an erasure code.
 //!
 //! Fetches are throttled to the configured repair rate. If no trusted peer has a replica, the payload is at risk, so
 //! its fetch is not throttled.
@@ -16,12 +16,16 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
 
+use super::handoff::Surplus;
 use super::replica_count::ReplicaCount;
+use super::shard_queue::WantedShard;
 use super::{Context, Pending, Placement};
 use crate::io::{Counting, Persist};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::KeyHash;
+use crate::model::layout::code::Piece;
+use crate::model::layout::holdings::Holdings;
 use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::layout::retention::KeepingChange;
 use crate::model::owner::OwnerId;
@@ -33,19 +37,25 @@ use crate::wire::MAX_COUNTED;
 const REPAIR_INTERVAL: Duration = Duration::from_millis(25);
 /// At this repair round of a payload that lacks copies, a node without room for it makes the others look.
 const RELIEF_AT: u32 = 3;
+/// After so many repair rounds with [`Verdict::Alert`], a node makes the others look.
+const ALERT_EVERY: u32 = 4;
 /// One payload delays the next fetch at most so long, because a guest may name it with a false size. A payload
 /// that takes longer shares the rate with the next ones.
 const LONGEST_TURN: Duration = Duration::from_secs(30);
 /// How many of the records that name one payload are read at a time.
-const MAX_CLAIMANTS: usize = 1024;
+pub(super) const MAX_CLAIMANTS: usize = 1024;
 
 /// What a node does about a payload.
-enum Verdict {
+pub(super) enum Verdict {
     Nothing,
-    Fetch,
-    Change(KeepingChange),
-    /// Hand the copy off to these keepers.
-    HandOff(Vec<NodeId>),
+    /// Keep its cached copy, or else fetch one.
+    KeepWhole,
+    FetchShard(WantedShard),
+    /// Stop waiting for a whole copy.
+    Waive,
+    HandOff(Surplus),
+    /// Look again later, and make the other nodes look if that does not help.
+    Alert,
     /// Look again later.
     Wait,
     /// Forget it until its owner gives enough, so that a guest cannot fill the repair queue.
@@ -55,9 +65,11 @@ enum Verdict {
 impl Placement {
     /// Ends a handoff and begins a repair round if they are due.
     pub(crate) fn repair(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        self.end_handoff(cx);
+        self.end_handoff(cx)?;
         self.begin_repair(cx)?;
-        self.end_counts(cx)
+        self.end_counts(cx)?;
+        self.fetch_shards(cx);
+        Ok(())
     }
 
     /// Begins a repair round if one is due.
@@ -69,7 +81,7 @@ impl Placement {
         let (repair_queue, store) = (&mut self.repair_queue, cx.records.store());
         let mut hashes = repair_queue.take_due(cx.now.instant, if repair_queue.is_sweeping() { MAX_COUNTED / 2 } else { MAX_COUNTED });
         // A sweep does not run ahead of the transfers that it causes.
-        if cx.transfers.count() < MAX_WANTS / 2 || self.copies.is_none() {
+        if cx.transfers.count() < MAX_WANTS / 2 && !self.shard_queue.is_crowded() || self.copies.is_none() {
             let most = MAX_COUNTED - hashes.len();
             hashes.extend(repair_queue.take_page(cx.now.instant, most, |after| store.claimed(after, most))?);
         }
@@ -114,12 +126,13 @@ impl Placement {
 
     fn is_concerned(&self, cx: &Context<'_, impl Store>, &Missing { hash, size, .. }: &Missing) -> Result<bool, StoreError> {
         let Some(copies) = self.copies else { return cx.records.holds(hash) };
-        let may_be_keeper = Ranking::new(hash, &self.candidates).possible_keepers(copies, size).contains(&cx.me());
-        Ok(may_be_keeper || cx.records.keeps(hash)? || cx.records.store().awaits(hash)?)
+        let may_be_keeper = self.possible_keepers(&Ranking::new(hash, &self.candidates), copies, size).contains(&cx.me());
+        Ok(may_be_keeper || !cx.records.pieces(hash)?.is_empty() || cx.records.store().awaits(hash)?)
     }
 
     fn finish_repair(&mut self, cx: &mut Context<'_, impl Store>, hash: ContentHash) {
         self.repair_queue.finish(hash);
+        self.shard_queue.cancel(hash);
         if self.copies.is_some() {
             cx.transfers.drop_planned(hash, cx.now.instant);
         }
@@ -127,20 +140,36 @@ impl Placement {
 
     /// Acts on the replica count of a repair round.
     pub(super) fn end_repair(&mut self, cx: &mut Context<'_, impl Store>, count: &ReplicaCount) -> Result<(), StoreError> {
-        let (mut keeping, mut leaving) = (Vec::new(), Vec::new());
-        for payload in &count.payloads {
-            let (hash, others, is_kept) = (payload.hash, count.keeping(payload.hash), cx.records.keeps(payload.hash)?);
-            let is_short = self.copies.is_some_and(|copies| others.len() + usize::from(is_kept) < copies);
-            match self.judge(cx, payload, count, &others)? {
-                Verdict::Nothing if is_short => self.needs_relief |= !is_kept && self.repair_queue.attempts(hash) == Some(RELIEF_AT),
+        // If no transfer is planned, the turns taken so far were those of repairs that were called off.
+        if cx.transfers.count() == 0 {
+            self.next_fetch = self.next_fetch.min(cx.now.instant + LONGEST_TURN);
+        }
+        let mut keeping = Vec::new();
+        let mut leaving = Vec::new();
+        for payload @ &Missing { hash, .. } in &count.payloads {
+            let holdings = count.holdings(cx, hash)?;
+            let (verdict, wanted) = match self.code_of(cx.records, payload.block())? {
+                Some(code) => (self.judge_coded(cx, payload.block(), code, count, &holdings), code.parity() + 1),
+                None => (self.judge_whole(cx, payload, count, &holdings), self.copies.unwrap_or(0)),
+            };
+            let is_short = holdings.copies() < wanted;
+            let attempts = self.repair_queue.attempts(hash).unwrap_or(0);
+            if !matches!(verdict, Verdict::FetchShard(_)) {
+                self.shard_queue.cancel(hash);
+            }
+            match amend(cx, hash, &holdings, verdict)? {
+                Verdict::Nothing if is_short => self.needs_relief |= holdings.at(cx.me()).next().is_none() && attempts == RELIEF_AT,
                 Verdict::Nothing | Verdict::Decline => {
                     self.finish_repair(cx, hash);
                     continue;
                 }
                 Verdict::Wait => {}
-                Verdict::Fetch => self.plan_fetch(cx, payload, others)?,
-                Verdict::Change(change) => keeping.push((hash, change)),
-                Verdict::HandOff(keepers) => leaving.push((payload, keepers)),
+                Verdict::Alert => self.needs_relief |= attempts % ALERT_EVERY == ALERT_EVERY - 1,
+                Verdict::KeepWhole if cx.records.store().copy(hash)?.is_some() => keeping.push((hash, KeepingChange::Keep)),
+                Verdict::KeepWhole => self.plan_fetch(cx, payload, &holdings)?,
+                Verdict::FetchShard(wanted) => self.shard_queue.plan(wanted, cx.now.instant),
+                Verdict::Waive => keeping.push((hash, KeepingChange::Waive)),
+                Verdict::HandOff(surplus) => leaving.push((payload, surplus)),
             }
             self.repair_queue.put_off(hash, is_short, cx.now.instant, cx.rng);
         }
@@ -150,60 +179,57 @@ impl Placement {
         self.begin_handoff(cx, leaving)
     }
 
-    /// `others` are the peers that keep the payload.
-    fn judge(
+    /// What this node does about a payload that should have whole copies.
+    fn judge_whole(
         &self,
         cx: &Context<'_, impl Store>,
         &Missing { hash, size, key }: &Missing,
         count: &ReplicaCount,
-        others: &[NodeId],
-    ) -> Result<Verdict, StoreError> {
-        let (me, is_kept) = (cx.me(), cx.records.store().copy(hash)?.map(|copy| copy.is_kept));
+        holdings: &Holdings,
+    ) -> Verdict {
+        let me = cx.me();
+        let is_whole = |id| holdings.has(id, Piece::Whole);
         let mut keepers = vec![me];
         if let Some(copies) = self.copies {
             let ranking = Ranking::new(hash, &self.candidates);
             let possible = ranking.possible_keepers(copies, size);
             // A silent node keeps its place until it has been away for too long.
-            let may_keep = |id| if id == me { is_kept == Some(true) } else { others.contains(&id) || !count.answers.contains_key(&id) };
-            keepers = ranking.keepers(copies, |candidate: &Candidate| {
-                possible.contains(&candidate.id) && (candidate.offer.fits(size) || may_keep(candidate.id))
+            keepers = ranking.keepers(copies, |Candidate { id, offer, .. }| {
+                possible.contains(id) && (offer.fits(size) || is_whole(*id) || *id != me && count.is_silent(*id))
             });
         }
         let is_keeper = keepers.contains(&me);
-        keepers.retain(|id| others.contains(id));
-        let has_trusted_copy = others.iter().any(|id| cx.members.trusts(*id));
-        Ok(match (is_keeper, is_kept) {
-            (true, None | Some(false)) if !has_trusted_copy && self.is_beyond_share(cx.members, cx.records.store(), key, 0) => {
+        keepers.retain(|id| is_whole(*id));
+        let pieces = Vec::from_iter(holdings.at(me).filter(|piece| !is_keeper || *piece != Piece::Whole));
+        match (is_keeper, is_whole(me)) {
+            (true, false) if !has_trusted_copy(cx, holdings) && self.is_beyond_share(cx.members, cx.records.store(), key, 0) => {
                 let will_sweep = key.blob.owner().is_some_and(|owner| self.overdrawn.contains(&owner));
                 if will_sweep && !count.has_gaps { Verdict::Decline } else { Verdict::Wait }
             }
-            (true, None) => Verdict::Fetch,
-            (true, Some(false)) => Verdict::Change(KeepingChange::Keep),
-            (false, Some(true)) if self.suffice(cx.members, &keepers) => Verdict::HandOff(keepers),
-            (false, Some(true)) => Verdict::Wait,
-            (false, None) if cx.records.store().awaits(hash)? => {
-                if !cx.transfers.is_coming(hash) && has_trusted_copy {
-                    Verdict::Change(KeepingChange::Waive)
-                } else {
-                    Verdict::Wait
-                }
-            }
-            (true, Some(true)) | (false, Some(false) | None) => Verdict::Nothing,
-        })
+            (true, false) => Verdict::KeepWhole,
+            _ if pieces.is_empty() => Verdict::Nothing,
+            (true, true) => Verdict::HandOff(Surplus { pieces, keepers: vec![me], code: None }),
+            (false, _) if self.suffice(cx.members, keepers.iter().copied()) => Verdict::HandOff(Surplus { pieces, keepers, code: None }),
+            (false, _) => Verdict::Wait,
+        }
+    }
+
+    /// How long so many bytes delay the next fetch.
+    pub(super) fn turn_of(&self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes.saturating_mul(1_000_000).checked_div(self.config.repair_rate).unwrap_or(0)).min(LONGEST_TURN)
     }
 
     /// Wants a payload, as soon as the repair rate allows it.
-    fn plan_fetch(&mut self, cx: &mut Context<'_, impl Store>, payload: &Missing, mut holders: Vec<NodeId>) -> Result<(), StoreError> {
+    fn plan_fetch(&mut self, cx: &mut Context<'_, impl Store>, payload: &Missing, holdings: &Holdings) -> Result<(), StoreError> {
         if cx.transfers.wants(payload.hash) {
             return Ok(());
         }
         // A payload that no trusted node keeps is in danger, or its size is a lie. It neither waits nor delays others.
-        let rate = NonZeroU64::new(self.config.repair_rate).filter(|_| holders.iter().any(|id| cx.members.trusts(*id)));
-        // If no transfer is planned, the turns taken so far were those of repairs that were called off.
-        if cx.transfers.count() == 0 {
-            self.next_fetch = self.next_fetch.min(cx.now.instant + LONGEST_TURN);
-        }
+        // After a wide code was turned off, a count may see only some of the shards.
+        let rate = NonZeroU64::new(self.config.repair_rate).filter(|_| has_trusted_copy(cx, holdings) || !holdings.shards().is_empty());
+        let mut holders = Vec::from_iter(holdings.nodes().into_iter().filter(|id| *id != cx.me()));
         holders.shuffle(cx.rng);
+        holders.sort_by_key(|id| holdings.has(*id, Piece::Whole));
         let candidates: Vec<NodeId> = cx.records.writer_of(payload)?.into_iter().chain(holders).collect();
         let Some(rate) = rate else {
             cx.transfers.want(payload.clone(), &candidates, None, cx.now.instant);
@@ -211,8 +237,29 @@ impl Placement {
         };
         let at = self.next_fetch.max(cx.now.instant);
         if cx.transfers.want_as_repair(payload.clone(), &candidates, rate, at) {
-            self.next_fetch = at + Duration::from_micros(payload.size.saturating_mul(1_000_000) / rate).min(LONGEST_TURN);
+            self.next_fetch = at + self.turn_of(payload.size);
         }
         Ok(())
     }
+}
+
+/// Whether the word of trusted nodes says that the payload can be read.
+fn has_trusted_copy(cx: &Context<'_, impl Store>, holdings: &Holdings) -> bool {
+    holdings.wholes().any(|id| id == cx.me() || cx.members.trusts(id)) || holdings.readable_code().is_some()
+}
+
+/// Adds what only the store knows to a verdict.
+fn amend(cx: &Context<'_, impl Store>, hash: ContentHash, holdings: &Holdings, verdict: Verdict) -> Result<Verdict, StoreError> {
+    let store = cx.records.store();
+    if let Verdict::HandOff(surplus) = &verdict
+        && surplus.pieces == [Piece::Whole]
+        && store.is_shard(hash)?
+    {
+        // The store would refuse. The end of that shard brings another repair round.
+        return Ok(Verdict::Nothing);
+    }
+    if matches!(verdict, Verdict::Nothing) && store.awaits(hash)? {
+        return Ok(if !cx.transfers.is_coming(hash) && has_trusted_copy(cx, holdings) { Verdict::Waive } else { Verdict::Wait });
+    }
+    Ok(verdict)
 }

@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Context, Placement, PlacementPurpose};
 use crate::calls::ClientCall;
 use crate::io::{Counting, Output, Reply};
+use crate::membership::Membership;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
-use crate::model::layout::CopyCounts;
+use crate::model::layout::code::{Piece, Shard};
+use crate::model::layout::holdings::Holdings;
+use crate::model::layout::{CopyCounts, Redundancy};
 use crate::model::member::MemberState;
+use crate::model::owner::OwnerId;
 use crate::store::{Missing, Store};
 use crate::sync::records::Records;
 use crate::wire::{Keeps, MAX_COUNTED, Request};
@@ -32,19 +36,32 @@ pub(super) struct ReplicaCount {
     /// A call has failed.
     pub(super) has_gaps: bool,
     /// What each peer that has answered keeps.
-    pub(super) answers: BTreeMap<NodeId, Keeps>,
+    answers: BTreeMap<NodeId, Keeps>,
 }
 
 impl ReplicaCount {
-    fn is_over(&self) -> bool {
-        let has_two = |payload: &Missing| self.keeping(payload.hash).len() >= 2;
+    fn is_over(&self, members: &Membership) -> bool {
+        let has_two = |payload: &Missing| holdings_in(&self.answers, members, payload.hash).copies() >= 2;
         self.open.is_empty() || self.counting == Counting::UntilSecondCopy && self.payloads.iter().all(has_two)
     }
 
-    /// The peers that keep a payload.
-    pub(super) fn keeping(&self, hash: ContentHash) -> Vec<NodeId> {
-        self.answers.iter().filter(|(_, keeps)| keeps.hashes.contains(&hash)).map(|(id, _)| *id).collect()
+    /// Whether a peer has not answered.
+    pub(super) fn is_silent(&self, peer: NodeId) -> bool {
+        !self.answers.contains_key(&peer)
     }
+
+    /// What this node and the peers keep of a payload.
+    pub(super) fn holdings(&self, cx: &Context<'_, impl Store>, hash: ContentHash) -> Result<Holdings, StoreError> {
+        let mut holdings = holdings_in(&self.answers, cx.members, hash);
+        holdings.0.extend(cx.records.pieces(hash)?.into_iter().map(|piece| (cx.me(), piece)));
+        Ok(holdings)
+    }
+}
+
+/// What these answers say of a payload. A guest keeps no shards, whatever it says.
+pub(super) fn holdings_in(answers: &BTreeMap<NodeId, Keeps>, members: &Membership, hash: ContentHash) -> Holdings {
+    let pieces = answers.iter().flat_map(|(id, keeps)| keeps.pieces(hash).map(|piece| (*id, piece)));
+    Holdings(pieces.filter(|(id, piece)| *piece == Piece::Whole || members.owner_of(*id) == Some(OwnerId::FOUNDER)).collect())
 }
 
 impl Placement {
@@ -79,8 +96,13 @@ impl Placement {
 
     /// A peer asks which of these payloads this node keeps.
     pub(crate) fn on_keeps(records: &Records<impl Store>, asked: Keeps) -> Result<Keeps, StoreError> {
-        let kept = asked.hashes.into_iter().filter_map(|hash| records.keeps(hash).map(|keeps| keeps.then_some(hash)).transpose());
-        Ok(Keeps { hashes: kept.collect::<Result<_, _>>()? })
+        let mut answer = Keeps::default();
+        for hash in asked.hashes {
+            for piece in records.pieces(hash)? {
+                answer.insert(hash, piece);
+            }
+        }
+        Ok(answer)
     }
 
     /// A peer has answered, or the call has failed.
@@ -94,17 +116,25 @@ impl Placement {
 
     fn counted(&self, cx: &Context<'_, impl Store>, count: &ReplicaCount) -> Result<CopyCounts, StoreError> {
         let others = || cx.members.others().map(|(member, _)| member).filter(|member| member.state != MemberState::Forgotten);
-        let copies = |payload: &Missing| Ok(count.keeping(payload.hash).len() + usize::from(cx.records.keeps(payload.hash)?));
-        Ok(CopyCounts {
-            copies: count.payloads.iter().map(copies).collect::<Result<_, _>>()?,
-            wanted: self.settings().copies.number().unwrap_or(1 + MAX_ASKED).min(1 + others().count()),
-            is_complete: others().all(|member| count.answers.contains_key(&member.id)),
-        })
+        let whole_copies = self.settings().copies.number().unwrap_or(1 + MAX_ASKED);
+        let nodes = 1 + others().count();
+        let mut payloads = Vec::new();
+        for payload in &count.payloads {
+            let holdings = count.holdings(cx, payload.hash)?;
+            // Reading the records of each block would slow down the completion of a large file.
+            let code = if count.counting == Counting::All { self.code_of(cx.records, payload.block())? } else { None };
+            payloads.push(Redundancy {
+                copies: holdings.copies(),
+                wanted: code.map_or(whole_copies, |code| code.parity() + 1).min(nodes),
+                is_converting: holdings.0.iter().any(|(_, piece)| piece.shard().map(Shard::code) != code),
+            });
+        }
+        Ok(CopyCounts { payloads, is_complete: !others().any(|member| count.is_silent(member.id)) })
     }
 
     /// Ends the replica counts that wait for no more answers.
     pub(super) fn end_counts(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        for (client, count) in Vec::from_iter(self.counts.extract_if(.., |_, count| count.is_over())) {
+        for (client, count) in Vec::from_iter(self.counts.extract_if(.., |_, count| count.is_over(cx.members))) {
             match client {
                 Some(call) => {
                     let counts = self.counted(cx, &count)?;

@@ -38,11 +38,14 @@ const BASE_TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_PER_SECOND: u64 = 1 << 20;
 /// How many peers are asked at a time if every node keeps everything. With two, one slow peer delays no client.
 const ASKED: usize = 2;
+/// For so long only one keeper is asked for a block that will get shards, because a third whole copy would be wasted.
+const ONE_KEEPER_FOR: Duration = Duration::from_secs(3);
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Wait {
     ack: Ack,
     size: u64,
+    began: Instant,
     ask_at: Instant,
     until: Instant,
 }
@@ -99,7 +102,7 @@ impl Placement {
         // The payloads of the clients that wait already share the link with this one.
         let backlog = self.second_copies.0.values().map(|wait| wait.size).fold(size, u64::saturating_add);
         let until = cx.now.instant + BASE_TIMEOUT + Duration::from_secs(backlog / BYTES_PER_SECOND);
-        self.second_copies.0.insert(call, Wait { ack, size, ask_at: cx.now.instant, until });
+        self.second_copies.0.insert(call, Wait { ack, size, began: cx.now.instant, ask_at: cx.now.instant, until });
         Ok(())
     }
 
@@ -107,9 +110,9 @@ impl Placement {
     pub(crate) fn seek_second_copies(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         let due = self.second_copies.0.iter_mut().filter(|(_, wait)| wait.ask_at <= cx.now.instant).map(|(call, wait)| {
             wait.ask_at = cx.now.instant + ACK_TIMEOUT;
-            (*call, wait.ack, wait.size, wait.until)
+            (*call, *wait)
         });
-        for (call, ack, size, until) in due.collect::<Vec<_>>() {
+        for (call, Wait { ack, size, began, until, .. }) in due.collect::<Vec<_>>() {
             let eligible = self.eligible_peers(cx.members, size);
             if eligible.is_empty() || until <= cx.now.instant {
                 self.second_copies.0.remove(&call);
@@ -120,7 +123,11 @@ impl Placement {
             }
             let key = cx.records.key(ack.id);
             let payload = cx.records.promised_block(ack)?;
-            for peer in self.peers_to_ask(cx, eligible, payload) {
+            let mut peers = self.peers_to_ask(cx, eligible, payload);
+            if self.code.is_some() && cx.now.instant < began + ONE_KEEPER_FOR && self.will_code(key, &cx.records.record(key)?, size) {
+                peers.truncate(1);
+            }
+            for peer in peers {
                 cx.effects.push(Effect::Push(peer, key, ack));
             }
         }

@@ -13,7 +13,7 @@ use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, StateHash, first_key};
 use crate::model::layout::Layout;
-use crate::model::layout::retention::{LocalCopy, Names, Space};
+use crate::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::store::{Missing, Store};
@@ -77,6 +77,14 @@ impl Store for MemoryStore {
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         Ok(self.holds(hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
+    }
+
+    fn shards(&self, _hash: ContentHash) -> Result<Vec<LocalShard>, StoreError> {
+        Ok(vec![])
+    }
+
+    fn is_shard(&self, _hash: ContentHash) -> Result<bool, StoreError> {
+        Ok(false)
     }
 
     fn names(&self, _hash: ContentHash) -> Result<Option<Names>, StoreError> {

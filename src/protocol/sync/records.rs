@@ -14,6 +14,7 @@ use crate::calls::PersistId;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key};
+use crate::model::layout::code::Piece;
 use crate::model::record::Record;
 use crate::model::summary::Summary;
 use crate::model::version::Version;
@@ -190,6 +191,12 @@ impl<S: Store> Records<S> {
     /// Whether the payload is here durably, and is not cache.
     pub(crate) fn keeps(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))
+    }
+
+    /// What this node keeps of a payload.
+    pub(crate) fn pieces(&self, hash: ContentHash) -> Result<Vec<Piece>, StoreError> {
+        let shards = self.store.shards(hash)?.into_iter().map(|local| Piece::Shard(local.shard));
+        Ok(self.keeps(hash)?.then_some(Piece::Whole).into_iter().chain(shards).collect())
     }
 
     /// Replaces the record `before` of `key` as part of the persist `persist_id`. `own`: the record holds a new version

@@ -80,6 +80,7 @@ impl Played {
                 | Output::Answer(..)
                 | Output::Reply(..)
                 | Output::Fetch(_)
+                | Output::FetchShard(_)
                 | Output::Hurry(_)
                 | Output::Inspect(..)
                 | Output::Heartbeat(_)

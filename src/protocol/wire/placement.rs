@@ -8,17 +8,42 @@ use serde::{Deserialize, Serialize};
 use super::{BodyError, MAX_MEMBERS, Rules, at_most};
 use crate::model::horizon::Horizon;
 use crate::model::ids::ContentHash;
+use crate::model::layout::code::{Piece, Shard};
 use crate::model::layout::retention::Names;
 use crate::model::layout::{Layout, MAX_ZONE};
 
 /// Most payloads in one question.
 pub const MAX_COUNTED: usize = 256;
+/// Most shards of one block that a node reports. It has several only while the code or the keepers change.
+pub const MAX_REPORTED_SHARDS: usize = 32;
 
 /// In a request, payloads that the receiver may keep. In an answer, those that it does keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keeps {
     /// The payloads.
     pub hashes: BTreeSet<ContentHash>,
+    /// In an answer, the shards that the sender keeps of the payloads in the request.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shards: BTreeMap<ContentHash, BTreeSet<Shard>>,
+}
+
+impl Keeps {
+    /// Adds a piece of a payload to an answer.
+    pub fn insert(&mut self, hash: ContentHash, piece: Piece) {
+        match piece {
+            Piece::Whole => _ = self.hashes.insert(hash),
+            Piece::Shard(shard) => {
+                let shards = self.shards.entry(hash).or_default();
+                shards.extend((shards.len() < MAX_REPORTED_SHARDS).then_some(shard));
+            }
+        }
+    }
+
+    /// The pieces of a payload in an answer.
+    pub fn pieces(&self, hash: ContentHash) -> impl Iterator<Item = Piece> {
+        let shards = self.shards.get(&hash).into_iter().flatten().copied().map(Piece::Shard);
+        self.hashes.contains(&hash).then_some(Piece::Whole).into_iter().chain(shards)
+    }
 }
 
 /// The sender wants to hand off its copies, and asks whether it can rely on the receiver's.
@@ -30,7 +55,8 @@ pub struct HandoffRequest {
 
 impl Rules for Keeps {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        at_most(self.hashes.len(), MAX_COUNTED)
+        at_most(self.hashes.len().max(self.shards.len()), MAX_COUNTED)?;
+        self.shards.values().try_for_each(|shards| at_most(shards.len(), MAX_REPORTED_SHARDS))
     }
 }
 

@@ -217,7 +217,7 @@ impl Pins {
             self.transfers.insert(transfer, account);
             self.fetching.extend(wants.iter().map(|missing| missing.hash));
             cx.counters.fetches += 1;
-            cx.output(Output::Fetch(Fetch { transfer, from: from.clone(), wants, cache: vec![], rate: None }));
+            cx.output(Output::Fetch(Fetch { transfer, from: from.clone(), wants, cache: vec![], rate: None, shard_holders: vec![] }));
         }
     }
 

@@ -41,8 +41,9 @@ pub(super) enum Task {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),
     Fetch(Fetch),
+    FetchShard(protocol::io::ShardFetch),
     Hurry(protocol::calls::TransferId),
-    Inspect(PeerCall, Vec<protocol::ContentHash>),
+    Inspect(protocol::io::Inquirer, Vec<protocol::ContentHash>),
     Heartbeat(Heartbeat),
 }
 
@@ -240,6 +241,7 @@ impl Core {
             Output::Join(call, address, join) => self.tasks.push(Task::Join(call, address, Box::new(join))),
             Output::Inspect(call, hashes) => self.tasks.push(Task::Inspect(call, hashes)),
             Output::Fetch(fetch) => self.tasks.push(Task::Fetch(fetch)),
+            Output::FetchShard(fetch) => self.tasks.push(Task::FetchShard(fetch)),
             Output::Hurry(transfer) => self.tasks.push(Task::Hurry(transfer)),
             Output::Heartbeat(heartbeat) => self.tasks.push(Task::Heartbeat(heartbeat)),
             Output::Persist(persist) => {

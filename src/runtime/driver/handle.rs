@@ -241,8 +241,8 @@ impl Handle {
             let Reply::Count(Some(counted)) = self.command(Command::Count(page.to_vec(), counting)).await? else {
                 return Err(Stopped);
             };
-            counts.copies.extend(counted.copies);
-            (counts.wanted, counts.is_complete) = (counted.wanted, counts.is_complete && counted.is_complete);
+            counts.payloads.extend(counted.payloads);
+            counts.is_complete &= counted.is_complete;
         }
         Ok(counts)
     }

@@ -3,6 +3,7 @@
 //! 1. Each range is verified before any of its bytes are returned.
 //! 2. A read that has begun outlasts the restart of a holder or a relay, because its client can no longer be told to
 //!    try again.
+//! 3. If a holder has only shards, the payload is read from those of all holders.
 
 use std::cell::Cell;
 use std::io;
@@ -10,15 +11,16 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use awc::http::Method;
+use awc::http::{Method, StatusCode};
 use bytes::Bytes;
 use gossip_cdn_protocol::io::CallError;
-use gossip_cdn_protocol::wire::{Envelope, PayloadRequest};
-use gossip_cdn_protocol::{ContentHash, Member};
-use gossip_cdn_store::{decode, groups};
+use gossip_cdn_protocol::wire::{Envelope, MAX_BODY, PayloadRequest};
+use gossip_cdn_protocol::{Block, Member};
+use gossip_cdn_store::{ReceiveError, Store, Stripe, decode, groups};
 use tokio::time::Instant;
 
-use super::{Peers, json, post};
+use super::shard_reader::ShardReader;
+use super::{Answered, ONLY_SHARDS, Peers, fault_of, json, send};
 
 /// How long a holder may take for one range.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,20 +40,20 @@ pub struct RemotePayload {
     holders: Vec<Member>,
     /// The place among them of the one that sent the last range. It is asked first.
     sender: Rc<Cell<Option<usize>>>,
-    hash: ContentHash,
-    /// Its length in bytes.
-    size: u64,
+    block: Block,
+    shards: Rc<ShardReader>,
 }
 
 impl RemotePayload {
     /// A payload of which nothing has been read yet.
-    pub fn new(peers: Peers, head: Envelope<()>, holders: Vec<Member>, hash: ContentHash, size: u64) -> Self {
-        Self { peers, head, holders, sender: Rc::default(), hash, size }
+    pub fn new(peers: Peers, head: Envelope<()>, store: Store, holders: Vec<Member>, block: Block) -> Self {
+        let shards = ShardReader::new(Rc::clone(&peers.nodes), head.clone(), store, block, holders.iter().map(Member::target).collect());
+        Self { peers, head, holders, sender: Rc::default(), block, shards: Rc::new(shards) }
     }
 
     /// Reads a range of at most a mebibyte from the first holder that sends it.
     pub async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let groups = groups(&range, self.size);
+        let groups = groups(&range, self.block.size);
         let place = |at: u64| usize::try_from(at - groups.start).map_err(io::Error::other);
         let wanted = place(range.start)?..place(range.end)?;
         let began = Instant::now();
@@ -66,15 +68,27 @@ impl RemotePayload {
 
     /// Asks one holder after the other. The error is for how long it is worth asking again.
     async fn ask_each(&self, groups: &Range<u64>) -> Result<Bytes, Duration> {
+        let mut has_tried_shards = self.shards.is_located();
+        if has_tried_shards && let Some(bytes) = Box::pin(self.read_shards(groups)).await {
+            return Ok(bytes);
+        }
         let mut patience = Duration::ZERO;
         let holders = self.holders.iter().enumerate().cycle().skip(self.sender.get().unwrap_or(0));
         for (place, holder) in holders.take(self.holders.len()) {
-            match self.ask(holder, groups).await.map(|encoded| decode(self.hash, self.size, groups, &encoded)) {
-                Ok(Ok(bytes)) => {
+            match self.ask(holder, groups).await.map(|encoded| Some(decode(self.block.hash, self.block.size, groups, &encoded?))) {
+                Ok(None) => {
+                    if !std::mem::replace(&mut has_tried_shards, true)
+                        && let Some(bytes) = Box::pin(self.read_shards(groups)).await
+                    {
+                        self.sender.set(Some(place));
+                        return Ok(bytes);
+                    }
+                }
+                Ok(Some(Ok(bytes))) => {
                     self.sender.set(Some(place));
                     return Ok(bytes.into());
                 }
-                Ok(Err(fault)) => tracing::warn!(holder = %holder.id, hash = %self.hash, "a node sent corrupt data: {fault}"),
+                Ok(Some(Err(fault))) => tracing::warn!(holder = %holder.id, hash = %self.block.hash, "a node sent corrupt data: {fault}"),
                 Err(fault) => {
                     tracing::debug!(holder = %holder.id, "cannot fetch part of a payload from a peer: {fault:?}");
                     patience = patience.max(if fault == CallError::Busy { WHILE_BUSY } else { Duration::ZERO });
@@ -84,9 +98,28 @@ impl RemotePayload {
         Err(if self.sender.get().is_some() { ONCE_BEGUN } else { patience })
     }
 
-    async fn ask(&self, holder: &Member, range: &Range<u64>) -> Result<Bytes, CallError> {
-        let request = self.head.saying(PayloadRequest { hash: self.hash, offset: range.start, end: range.end });
+    async fn read_shards(&self, groups: &Range<u64>) -> Option<Bytes> {
+        if groups.is_empty() {
+            return Some(Bytes::new());
+        }
+        let stripes = Stripe::covering(groups);
+        let place = |at: u64| usize::try_from(at - Stripe::start_of(stripes.start)).ok();
+        let wanted = place(groups.start)?..place(groups.end)?;
+        let block = self.block;
+        let verified = self.shards.read(stripes, move |stripe| stripe.verified(block).map_err(|_| ReceiveError::WrongBytes)).await.ok()?;
+        Some(Bytes::from(verified.concat()).slice(wanted))
+    }
+
+    /// The encoding of a range; `None` if the holder has only shards.
+    async fn ask(&self, holder: &Member, range: &Range<u64>) -> Result<Option<Bytes>, CallError> {
+        let request = self.head.saying(PayloadRequest { hash: self.block.hash, offset: range.start, end: range.end });
         let http = self.peers.nodes.request(Method::POST, self.head.sender, &holder.target(), "/gossip/payload");
-        post(http, json(&request.unnamed())?, TIMEOUT).await
+        let http = http.content_type("application/json").no_decompress();
+        let Answered { status, content_type, body } = send(http, json(&request.unnamed())?, TIMEOUT, MAX_BODY).await?;
+        match status {
+            StatusCode::OK => Ok(Some(body)),
+            ONLY_SHARDS => Ok(None),
+            _ => Err(fault_of(status, content_type.as_ref(), &body)),
+        }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! A large payload arrives with its Merkle proof (Bao encoding), and every group of 16 KiB is verified before it is
 //! written. If its holder fails, the next transfer continues from there. Small payloads are batched in one response,
-//! and each is verified as a whole.
+//! and each is verified as a whole. If the holder has only a shard, the payload is put together from several.
 //!
 //! If this node has no space for a payload, the payload is not requested. This does not count as a failure of the
 //! holder, and is logged periodically rather than each time.
@@ -16,29 +16,32 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use awc::ClientResponse;
 use awc::error::PayloadError;
-use awc::http::Method;
+use awc::http::{Method, StatusCode};
 use bytes::{Buf, Bytes, BytesMut};
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::calls::{Target, TransferId};
-use gossip_cdn_protocol::io::{Fetch, FetchError};
+use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::wire::{Envelope, PayloadRequest, PayloadsRequest};
-use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store};
+use gossip_cdn_protocol::wire::{Envelope, MAX_STRIPES, PayloadRequest, PayloadsRequest};
+use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store, Stripe};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
+use super::shard_fetch::fetch_shard;
+use super::shard_reader::{ShardReader, runs};
 use super::throttle::{LeakyBucket, Rate, Throttle};
-use super::{Clients, MOST, head, own_key};
+use super::{Clients, MOST, ONLY_SHARDS, head, own_key};
 use crate::relays::Routes;
 
 /// How long a holder may send nothing.
@@ -80,7 +83,14 @@ impl Pace {
 }
 
 type Results = Vec<(ContentHash, Result<(), FetchError>)>;
-type TransferOrder = (Fetch, watch::Receiver<Rate>, oneshot::Sender<Results>);
+type TransferOrder = (Cargo, oneshot::Sender<Results>);
+
+/// What a transfer brings.
+#[derive(Debug)]
+enum Cargo {
+    Payloads(Fetch, watch::Receiver<Rate>),
+    Shard(ShardFetch),
+}
 
 /// Passes the driver's fetches to the courier.
 #[derive(Debug)]
@@ -110,11 +120,19 @@ impl Transfers {
     pub fn fetch(&mut self, fetch: Fetch) -> impl Future<Output = Results> + use<> {
         self.rates.retain(|_, rate| !rate.is_closed());
         let rate = self.rates.entry(fetch.transfer).or_insert(watch::Sender::new(fetch.rate)).subscribe();
+        self.order(refused(&fetch), Cargo::Payloads(fetch, rate))
+    }
+
+    /// The same for a shard.
+    pub fn fetch_shard(&self, fetch: ShardFetch) -> impl Future<Output = Results> + use<> {
+        self.order(vec![(fetch.block.hash, Err(FetchError::Local))], Cargo::Shard(fetch))
+    }
+
+    fn order(&self, failed: Results, cargo: Cargo) -> impl Future<Output = Results> + use<> {
         let orders = self.orders.clone();
         async move {
-            let failed = refused(&fetch);
             let (sender, receiver) = oneshot::channel();
-            if orders.send((fetch, rate, sender)).await.is_err() {
+            if orders.send((cargo, sender)).await.is_err() {
                 return failed;
             }
             receiver.await.unwrap_or(failed)
@@ -144,16 +162,21 @@ impl TransferWorker {
         loop {
             tokio::select! {
                 order = self.orders.recv() => match order {
-                    Some((fetch, _, done)) if !self.has_room(&fetch) => {
+                    Some((Cargo::Payloads(fetch, _), done)) if !self.has_room(&fetch) => {
                         if said.is_none_or(|said: Instant| said.elapsed() > SAID) {
                             said = Some(Instant::now());
                             tracing::warn!("not enough disk space to fetch data from peers; free space, or check --space and --reserve");
                         }
                         drop(done.send(unless_offloading(&self.store, &fetch, refused(&fetch))));
                     }
-                    Some((fetch, rate, done)) => {
+                    Some((Cargo::Payloads(fetch, rate), done)) => {
                         let route = Route { clients: Rc::clone(&clients), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
                         running.push(Box::pin(carry(route, self.store.clone(), bucket.throttle(rate), fetch, done)));
+                    }
+                    Some((Cargo::Shard(fetch), done)) => {
+                        let head = head(&self.store, &self.cluster);
+                        let reader = ShardReader::new(Rc::clone(&clients), head, self.store.clone(), fetch.block, fetch.holders.clone());
+                        running.push(Box::pin(carry_shard(reader, fetch, done)));
                     }
                     None => return,
                 },
@@ -197,7 +220,14 @@ async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut
         match &wants[..] {
             [] => refused(&fetch),
             [missing] if missing.size > SMALL => {
-                vec![(missing.hash, fetch_large(&route, &store, throttle, missing).await)]
+                let shards = ShardReader::new(
+                    Rc::clone(&route.clients),
+                    route.head.clone(),
+                    store.clone(),
+                    missing.block(),
+                    fetch.shard_holders.clone(),
+                );
+                vec![(missing.hash, fetch_large(&route, &shards, throttle, missing).await)]
             }
             wants => fetch_small(&route, &store, wants).await,
         }
@@ -206,6 +236,13 @@ async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut
         // The driver no longer waits for the results.
         () = done.closed() => {}
         results = results => drop(done.send(unless_offloading(&store, &fetch, results))),
+    }
+}
+
+async fn carry_shard(reader: ShardReader, fetch: ShardFetch, mut done: oneshot::Sender<Results>) {
+    tokio::select! {
+        () = done.closed() => {}
+        result = fetch_shard(&reader, &fetch) => drop(done.send(vec![(fetch.block.hash, result)])),
     }
 }
 
@@ -219,9 +256,9 @@ async fn post(Route { clients, head, holder }: &Route, path: &str, body: impl Se
         .timeout(IDLE)
         .send_body(json);
     let response = request.await.inspect_err(|_| clients.routes.on_unanswered(holder, begun)).map_err(|_| FetchError::Unreachable)?;
-    match response.status().as_u16() {
-        200 => Ok(response),
-        404 => Err(FetchError::Absent),
+    match response.status() {
+        StatusCode::OK | ONLY_SHARDS => Ok(response),
+        StatusCode::NOT_FOUND => Err(FetchError::Absent),
         // The holder is there, but has too much to do or refuses.
         _ => Err(FetchError::Busy),
     }
@@ -251,8 +288,8 @@ where
     }
 }
 
-async fn fetch_large(route: &Route, store: &Store, mut throttle: Throttle, missing: &Missing) -> Result<(), FetchError> {
-    let (begun, Missing { hash, size, .. }) = (store.clone(), missing.clone());
+async fn fetch_large(route: &Route, shards: &ShardReader, mut throttle: Throttle, missing: &Missing) -> Result<(), FetchError> {
+    let (begun, Missing { hash, size, .. }) = (shards.store.clone(), missing.clone());
     // This blocks while it reads what an earlier run left of the payload.
     let incoming = spawn_blocking(move || (!begun.adopt(hash)).then(|| begun.incoming(hash, size)));
     let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else { return Ok(()) };
@@ -272,7 +309,7 @@ async fn fetch_large(route: &Route, store: &Store, mut throttle: Throttle, missi
         };
         let fetching = async {
             throttle.turn().await;
-            throttle.count(part.range().end - part.range().start, fetch_part(route, store, missing, part)).await
+            throttle.count(part.range().end - part.range().start, fetch_part(route, shards, missing, part)).await
         };
         tokio::select! {
             fetched = fetching => fetched?,
@@ -281,10 +318,16 @@ async fn fetch_large(route: &Route, store: &Store, mut throttle: Throttle, missi
     }
 }
 
-async fn fetch_part(route: &Route, store: &Store, missing: &Missing, part: Part) -> Result<(), FetchError> {
+async fn fetch_part(route: &Route, shards: &ShardReader, missing: &Missing, part: Part) -> Result<(), FetchError> {
+    if shards.is_located() {
+        return join_part(shards, missing, part).await;
+    }
     let request = PayloadRequest { hash: missing.hash, offset: part.range().start, end: part.range().end };
     let mut pace = Pace::start();
     let mut response = post(route, "/gossip/payload", request).await?;
+    if response.status() == ONLY_SHARDS {
+        return join_part(shards, missing, part).await;
+    }
     let (pieces, received) = mpsc::channel(PIECES);
     let receiving = spawn_blocking(move || part.receive(Pieces { received, rest: Bytes::new() }));
     let cut = loop {
@@ -292,7 +335,7 @@ async fn fetch_part(route: &Route, store: &Store, missing: &Missing, part: Part)
             Err(silent) => break silent,
             Ok(None) => break FetchError::ShortBody,
             Ok(Some(piece)) => {
-                store.received(piece.len());
+                shards.store.received(piece.len());
                 // The receiver stops at the last byte or the first wrong one.
                 if pieces.send(piece).await.is_err() {
                     break FetchError::ShortBody;
@@ -301,12 +344,27 @@ async fn fetch_part(route: &Route, store: &Store, missing: &Missing, part: Part)
         }
     };
     drop(pieces);
-    receiving.await.map_err(|_| FetchError::Local)?.map_err(|error| match error {
+    receiving.await.map_err(|_| FetchError::Local)?.map_err(|error| failure_of(missing, error, cut))
+}
+
+/// Puts the beginning of a part together from shards.
+async fn join_part(shards: &ShardReader, missing: &Missing, part: Part) -> Result<(), FetchError> {
+    let part = Arc::new(part.shortened());
+    let reads = runs(Stripe::covering(&part.range()), MAX_STRIPES).map(|stripes| {
+        let part = Arc::clone(&part);
+        shards.read(stripes, move |stripe| part.receive_stripe(&stripe))
+    });
+    try_join_all(reads).await.map(drop).map_err(|error| failure_of(missing, error, FetchError::Absent))
+}
+
+/// `cut` is why the bytes have ended, if they have.
+fn failure_of(missing: &Missing, error: ReceiveError, cut: FetchError) -> FetchError {
+    match error {
         ReceiveError::WrongBytes => FetchError::WrongBytes,
         ReceiveError::Ended => cut,
         ReceiveError::DiskLost => FetchError::Busy,
         ReceiveError::Local(fault) => local(missing, &fault),
-    })
+    }
 }
 
 fn local(missing: &Missing, fault: &dyn std::fmt::Display) -> FetchError {

@@ -44,10 +44,11 @@ pub fn setting(disk: &DiskArgument) -> DiskSetting {
 }
 
 /// Waits until the node has all records of its network, and then lets the store delete the inherited files that none of
-/// them names.
+/// them names, and take the shards that they need from a damaged store.
 pub async fn release_inherited_files(store: Store, driver: Handle) {
     until(&driver, |node, _| node.has_all_records()).await;
     store.on_all_records();
+    drop(spawn_blocking(move || store.adopt_shards()).await);
 }
 
 fn describe(DiskReport { path, state, reason, usage, room, limit, is_inherited, is_on_root }: DiskReport) -> (String, DiskResponse) {

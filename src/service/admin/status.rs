@@ -104,8 +104,8 @@ pub fn misbehaviour(strangers: &Strangers, status: &Status) -> Vec<Misbehaved> {
 }
 
 /// The counters of payloads from other nodes: name in JSON and metrics, meaning, value.
-pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 6] {
-    let TrafficCounts { received, kept, redundant, wrong, parts, resumed } = *traffic;
+pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 7] {
+    let TrafficCounts { received, kept, redundant, wrong, parts, resumed, computed_shards } = *traffic;
     [
         ("payload_bytes_received", "Bytes received in payload transfers from other nodes, including framing and proofs", received),
         ("payload_bytes_kept", "Payload bytes received from other nodes, verified and stored", kept),
@@ -113,6 +113,7 @@ pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static st
         ("payload_bytes_wrong", "Bytes from other nodes that did not match their hash", wrong),
         ("payload_parts", "Parts fetched in multi-part transfers of large payloads", parts),
         ("payload_bytes_resumed", "Bytes of partial transfers that were reused after a restart", resumed),
+        ("shards_computed", "Shards that were computed for this node, instead of being copied from another", computed_shards),
     ]
 }
 

@@ -152,7 +152,7 @@ impl Blobs {
             return Ok(None);
         }
         let counts = self.blocks.count(&[(source.blob, blocks.clone())], Counting::UntilSecondCopy).await?;
-        let is_safe = !counts.files.iter().any(|file| counts.lacks_second_copy(file));
+        let is_safe = !counts.files.iter().any(|file| file.lacks_second_copy());
         let mut kept = Kept::by_records(blocks, vec![source.blob]);
         kept.sha256 = source.payload.sha256.filter(|_| kept.extent == source.payload.extent());
         Ok(is_safe.then_some(kept))

@@ -14,10 +14,12 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use gossip_cdn_blocks::{Blocks, FileCopies};
 use gossip_cdn_protocol::io::Counting;
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey, first_key};
+use gossip_cdn_protocol::model::layout::code::allows_coding;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::MAX_COUNTED;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Store as _, Version, VersionId};
 use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_schema::health::Storage;
 use gossip_cdn_store::Store;
 
 use crate::Error;
@@ -30,6 +32,8 @@ const NEWS: Duration = Duration::from_millis(100);
 /// How many pages are checked at once, so that a count does not take a round trip for each. The other members look up
 /// all their payloads before they answer anything else, which limits this number.
 const PAGES_AT_ONCE: usize = 8;
+/// Every code that `doctor` may suggest applies to a block of so many bytes.
+const CODABLE: u64 = 512 << 10;
 
 /// The state of a file's copies, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,10 +59,26 @@ pub struct CheckedFile {
     pub version: VersionId,
     /// The payload of that version.
     pub payload: Payload,
-    /// How many of the nodes that answer keep it.
+    /// See [`FileCopies::copies`].
     pub copies: usize,
     /// What that means.
     pub safety: Safety,
+    /// See [`FileCopies::converting_bytes`].
+    pub converting_bytes: u64,
+}
+
+impl CheckedFile {
+    pub(super) fn add_to(&self, storage: &mut Storage) {
+        let losses = self.copies.saturating_sub(1) as u64;
+        storage.may_lose_nodes = Some(storage.may_lose_nodes.map_or(losses, |fewest| fewest.min(losses)));
+        storage.converting_bytes = storage.converting_bytes.saturating_add(self.converting_bytes);
+        for block in self.payload.blocks() {
+            storage.bytes = storage.bytes.saturating_add(block.size);
+            if block.size >= CODABLE && allows_coding(self.blob, [&self.payload]) {
+                storage.codable_bytes = storage.codable_bytes.saturating_add(block.size);
+            }
+        }
+    }
 }
 
 /// The files in a range of records.
@@ -122,7 +142,8 @@ impl FileChecker {
         if self.why_outdated().await?.is_some() {
             return Ok(false);
         }
-        let judged = self.judge(vec![CheckedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable }]).await?;
+        let judged =
+            self.judge(vec![CheckedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable, converting_bytes: 0 }]).await?;
         Ok(judged.iter().any(|file| file.safety == Safety::Lost))
     }
 
@@ -134,7 +155,7 @@ impl FileChecker {
     fn file_of(&self, RecordKey { blob, .. }: RecordKey, record: &Record) -> Option<CheckedFile> {
         let winner = record.winner().filter(|_| !blob.is_hidden() && (!blob.is_of_key() || blob.owner() == Some(self.owner)))?;
         let payload = winner.content.payload()?.clone();
-        Some(CheckedFile { blob, version: winner.id(), payload, copies: 0, safety: Safety::Unavailable })
+        Some(CheckedFile { blob, version: winner.id(), payload, copies: 0, safety: Safety::Unavailable, converting_bytes: 0 })
     }
 
     async fn judge(&self, mut files: Vec<CheckedFile>) -> Result<Vec<CheckedFile>, Error> {
@@ -155,13 +176,14 @@ impl FileChecker {
     async fn count(&self, files: &mut [CheckedFile]) -> Result<(), Error> {
         let counts = self.blocks.count(&Vec::from_iter(files.iter().map(|file| (file.blob, file.payload.extent()))), Counting::All).await?;
         let now = self.driver.now();
-        for (file, FileCopies { copies, is_gone }) in files.iter_mut().zip(counts.files) {
+        for (file, FileCopies { copies, is_gone, is_short, converting_bytes }) in files.iter_mut().zip(counts.files) {
             let is_new = Duration::from_millis(now.0.abs_diff(file.version.stamp.wall().0)) < COPYING;
             file.copies = copies;
+            file.converting_bytes = converting_bytes;
             file.safety = match (is_gone, counts.is_complete) {
                 (true, true) => Safety::Lost,
                 (true, false) => Safety::Unavailable,
-                _ if copies >= counts.wanted => Safety::Replicated,
+                _ if !is_short => Safety::Replicated,
                 (false, true) if is_new => Safety::Copying,
                 (false, _) => Safety::UnderReplicated,
             };

@@ -124,7 +124,7 @@ impl MultipartUploads {
             self.check_open(upload)?;
             return Err(Error::Part(format!("Part {} was lost. Upload it again.", part.number)));
         }
-        let short = counted().filter(|(_, file)| upload.id.is_ordered() && counts.lacks_second_copy(file));
+        let short = counted().filter(|(_, file)| upload.id.is_ordered() && file.lacks_second_copy());
         let short = Extent::join(short.flat_map(|(part, _)| part.extent.segments())).map_err(gossip_cdn_blocks::Error::from)?;
         if short.size == 0 {
             return Ok(None);

@@ -104,8 +104,8 @@ impl SoleCopies {
             }
         }
         let payloads: Vec<Missing> = kept.iter().map(|(payload, _)| payload.clone()).collect();
-        let counts = self.driver.count(&payloads, Counting::All).await?.copies;
-        self.left.extend(kept.into_iter().zip(counts).filter(|(_, copies)| *copies == 1).map(|(found, _)| (found.0.hash, found)));
+        let counts = self.driver.count(&payloads, Counting::All).await?.payloads;
+        self.left.extend(kept.into_iter().zip(counts).filter(|(_, counted)| counted.copies == 1).map(|(found, _)| (found.0.hash, found)));
         Ok(())
     }
 

@@ -63,6 +63,8 @@ pub(super) struct Condition {
     /// Whether some work has failed since the last probe.
     pub(super) is_doubted: bool,
     pub(super) is_inherited: bool,
+    /// Whether its marker has named another node at any time since the start.
+    pub(super) was_inherited: bool,
     /// Whether an operator has said that the unknown files of an earlier node may be deleted.
     pub(super) is_taken_over: bool,
     /// Keeps other processes away while it is online.
@@ -131,6 +133,11 @@ impl Disk {
 
     pub(crate) fn is_inherited(&self) -> bool {
         self.condition.lock().is_inherited
+    }
+
+    /// Whether it may have shards that only their labels identify.
+    pub(crate) fn was_inherited(&self) -> bool {
+        self.condition.lock().was_inherited
     }
 
     /// Whether it is online, and may have files that the database has yet to learn of.

@@ -86,6 +86,7 @@ impl Disk {
         let is_own = marked.as_ref().is_some_and(|marked| marked.node == user.owner.node)
             || user.has_all_records && user.owner.network.is_some()
             || self.condition.lock().is_taken_over;
+        self.condition.lock().was_inherited |= marked.as_ref().is_some_and(|marked| marked.node != user.owner.node);
         if is_own && marked.as_ref() != Some(&user.owner) {
             user.owner.write(&self.root)?;
         }

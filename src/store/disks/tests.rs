@@ -5,12 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{Content, ContentHash, Record, Store as _};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use super::*;
 use crate::fixture::{Fixture, blob, content, files, noise, options, write};
+use crate::shards::tests::Coded;
 use crate::{Next, Options};
 
 const MIB: u64 = 1 << 20;
@@ -356,7 +358,7 @@ async fn cache_makes_way_on_the_disk_that_is_short_of_room() {
     let spared = machine.put(9, LARGE).await;
     let hand_off = |bytes: &Vec<u8>| {
         let names = machine.store().names(ContentHash::of(bytes)).unwrap().unwrap();
-        (ContentHash::of(bytes), gossip_cdn_protocol::model::layout::retention::KeepingChange::HandOff(names))
+        (ContentHash::of(bytes), gossip_cdn_protocol::model::layout::retention::KeepingChange::HandOff(Piece::Whole, names))
     };
     let persist = gossip_cdn_protocol::Persist { keeping: all.iter().chain([&spared]).map(hand_off).collect(), ..Default::default() };
     machine.store().persist(persist).await.await.unwrap().unwrap();
@@ -411,4 +413,23 @@ async fn a_disk_whose_threads_all_hang_goes_offline_although_its_probes_succeed(
     eventually("it is offline", || !disk.is_online()).await;
     gate.wait();
     eventually("it is back", || disk.is_online()).await;
+}
+
+#[tokio::test]
+async fn a_shard_counts_again_when_its_disk_returns_and_when_a_new_database_takes_the_disk_over() {
+    let machine = Machine::new(&[64]);
+    let coded = Coded::small().await;
+    coded.give_to(&machine.fixture).await;
+    machine.unmount(0);
+    eventually("it is lost", || machine.store().usage().lost_shards == 1 && machine.states() != [DiskState::Online]).await;
+    machine.mount(0);
+    eventually("it is back", || coded.is_at(&machine.fixture)).await;
+
+    let (_, mounts) = machine.stop().await;
+    let successor = Fixture::with(tempfile::tempdir().unwrap(), Options { fresh_key: [8; 32], ..options() }).unwrap();
+    let machine = Machine::start(successor, mounts, &[64]);
+    machine.name(1, &coded.bytes).await;
+    machine.store().on_all_records();
+    machine.store().add_disk(&setting(&machine.mounts, 0, 64 * MIB), true).unwrap();
+    eventually("it is found by its label", || coded.is_at(&machine.fixture)).await;
 }

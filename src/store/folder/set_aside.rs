@@ -7,7 +7,8 @@
 //! 1. Nothing that was set aside is deleted. An operator removes the folder.
 //! 2. The new store imports the records and small payloads whose checksums hold, but no votes, members or keys. It
 //!    imports nothing unless the old one shows that it was in the same network.
-//! 3. It takes a large payload out of that folder as soon as it needs it, if the bytes match the hash.
+//! 3. It takes a large payload out of that folder as soon as it needs it, if the bytes match the hash. It takes the
+//!    shards after the import, and again when it has all records.
 //! 4. After a crash, the move and the import go on at the next start.
 
 use std::fs::{self, File};
@@ -31,7 +32,7 @@ use crate::payloads::presence;
 use crate::tables::{self, inline, rows};
 use crate::view::memtable::Memtable;
 use crate::view::{Memtables, View, read_rows};
-use crate::{INLINE_MAX, Store, opening, unless_damaged};
+use crate::{INLINE_MAX, Store, opening, shards, unless_damaged};
 
 const PREFIX: &str = "damaged-";
 /// What is set aside. Without the last, the data folder counts as new.
@@ -89,6 +90,7 @@ impl Store {
     pub fn import_set_aside(&self) -> Result<(), StoreError> {
         for folder in self.set_aside().into_iter().filter(|folder| folder.join(UNREAD).exists()) {
             let records = self.import(&folder)?;
+            self.adopt_shards();
             tracing::info!(records, from = %folder.display(), "imported the intact records of the damaged database");
             fs::remove_file(folder.join(UNREAD)).map_err(|error| StoreError(error.to_string()))?;
         }
@@ -121,6 +123,19 @@ impl Store {
             Ok(imported)
         });
         Ok(closed.unwrap_or(imported))
+    }
+
+    /// Takes those of the shards that were set aside whose blocks the records name by now. Blocks.
+    pub fn adopt_shards(&self) {
+        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        let shelves = self.set_aside().into_iter().flat_map(|folder| entries(folder.join("payloads")));
+        for entry in shelves.take_while(|_| !self.shared.queue.is_closed()).flat_map(|shelf| entries(shelf.path())) {
+            let Ok(hash) = entry.file_name().to_string_lossy().parse() else { continue };
+            let list = |file: File| shards::list_by_label(&self.shared, hash, &file, file.metadata()?.len());
+            if File::open(entry.path()).and_then(list).unwrap_or(false) {
+                self.adopt(hash);
+            }
+        }
     }
 
     /// The rows that only the journal has. Opening a journal changes it, so this reads a copy.

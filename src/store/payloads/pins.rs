@@ -153,6 +153,14 @@ impl Pins {
         state.covered.contains(hash) && !state.counts.contains_key(&hash)
     }
 
+    /// Whether readers here or at other nodes may still need an unclaimed block. If so, the writer looks at it again later.
+    pub(crate) fn is_still_read(&self, hash: ContentHash) -> bool {
+        let mut state = self.state.lock();
+        let is_pinned = state.protects(hash);
+        state.spared.extend(is_pinned.then_some(hash));
+        is_pinned || state.covered.contains(hash)
+    }
+
     /// Releases the covered payloads whose time is over. Returns whether the writer has any payload to look at.
     pub(crate) fn expire_covered(&self, now: Instant) -> bool {
         let mut state = self.state.lock();

@@ -27,7 +27,7 @@ use crate::disks::disk::Disk;
 use crate::disks::{DiskId, Location, upkeep};
 use crate::view::View;
 use crate::writer::queue::{PayloadRow, Request};
-use crate::{INLINE_MAX, Shared, reading, tables};
+use crate::{INLINE_MAX, Shared, reading, shards, tables};
 
 /// Most rows that are read to find a payload that has a file.
 const SAMPLED: usize = 64;
@@ -69,7 +69,7 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
         }
     }
     for &hash in shelf.files.union(&shelf.trees) {
-        let is_wanted = shelf.files.contains(&hash) && view.has(tables::MISSING, &hash.0)?;
+        let is_wanted = shelf.files.contains(&hash) && view.lacks(hash)?;
         if is_wanted { found.incomplete.push(hash) } else { found.strays.push(hash) }
     }
     Ok(found)
@@ -129,6 +129,10 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
         let differences = reading(|| compare(shared, disk, byte))?;
         differences.gone.chunks(AT_ONCE).try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
         incomplete.extend(differences.incomplete);
+        if disk.was_inherited() {
+            // An error only means that a file is not taken for a shard.
+            incomplete.extend(differences.strays.iter().filter(|hash| list_as_shard(shared, disk, **hash).unwrap_or(false)));
+        }
         // Otherwise the start has removed them, and a file that an operator copies here may wait for its record.
         if shared.disks.has_further() && !disk.is_inherited() {
             disk.chores.lock().strays.extend(differences.strays);
@@ -143,6 +147,10 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
         }
     }
     Handle::current().block_on(shared.queue.ask(Request::Evict))
+}
+
+fn list_as_shard(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<bool> {
+    disk.open(disk.payload(hash))?.map_or(Ok(false), |file| shards::list_by_label(shared, hash, &file, file.length()?))
 }
 
 /// Makes all payloads on a disk missing, unless it returns meanwhile. Blocks.

@@ -1,5 +1,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::retention::KeepingChange;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Content, Persist, Record, Store as _};
@@ -214,7 +215,7 @@ async fn a_copy_that_is_let_go_leaves_the_remote_and_only_a_file_can_be_kept_aga
         scene.carry().await;
         let store = &scene.fixture.store;
         for (change, objects) in
-            [(KeepingChange::HandOff(store.names(scene.hash).unwrap().unwrap()), 0), (KeepingChange::Keep, has_file.into())]
+            [(KeepingChange::HandOff(Piece::Whole, store.names(scene.hash).unwrap().unwrap()), 0), (KeepingChange::Keep, has_file.into())]
         {
             store.persist(Persist { keeping: vec![(scene.hash, change)], ..Persist::default() }).await.await.unwrap().unwrap();
             scene.carry().await;

@@ -19,9 +19,10 @@ use icu_normalizer::properties::CanonicalCombiningClassMapBorrowed;
 use redb::{Key, Value};
 use uuid::Uuid;
 
+use super::unfinished;
 use crate::tables::{self, StoreTable};
 use crate::view::Changes;
-use crate::{Usage, objects, unfinished};
+use crate::{Usage, objects};
 
 /// Precedes a further word in the index of names.
 pub(crate) const WORDS: char = char::MAX;

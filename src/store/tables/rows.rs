@@ -173,6 +173,8 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
         payload_bytes: known.payload_bytes,
         cached: known.cached,
         cached_bytes: known.cached_bytes,
+        shards: known.shards,
+        lost_shards: known.lost_shards,
         remote: known.remote,
         disks: known.disks,
         ..Usage::default()

@@ -26,6 +26,7 @@ mod keeping;
 mod locations;
 mod offloading;
 mod pinning;
+mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -228,13 +229,14 @@ impl<'pins> Batch<'pins> {
 
     /// Notes that a live version of a record names a payload that the record did not name before.
     fn need(&mut self, hash: ContentHash, size: u64, key: &KeyBytes) -> Result<(), Error> {
-        if self.is_here(hash)? {
+        if self.has_piece(hash)? {
             self.candidates.remove(&hash);
             if self.rows.has(tables::UNOWNED, &hash.0)? {
                 self.rows.remove(tables::UNOWNED, &hash.0);
             }
             self.pins.claimed(hash);
-        } else if !self.rows.has(tables::MISSING, &hash.0)? {
+        }
+        if !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)? {
             self.rows.insert(tables::MISSING, &hash.0, (size, key));
         }
         Ok(())
@@ -255,6 +257,7 @@ impl<'pins> Batch<'pins> {
             self.release(key, *hash)?;
             self.rows.insert(tables::OWNERS, &tables::owner_bytes(*hash, key), false);
             self.disclaim_unless_retained(key, *hash)?;
+            self.update_missing(*hash)?;
         }
         Ok(())
     }
@@ -266,7 +269,7 @@ impl<'pins> Batch<'pins> {
             // Do this even if another live version names the same bytes: that version may later be covered by one whose
             // bytes are here. So what waited for these bytes waits for both.
             let mut owed = self.waiting(key, block.hash)?;
-            if self.is_here(block.hash)? {
+            if self.has_piece(block.hash)? {
                 owed.push(block.hash);
                 self.note_retained(key, block.hash, if Some(block) == first { covered } else { &outline })?;
             }
@@ -358,9 +361,14 @@ impl<'pins> Batch<'pins> {
     fn disclaim(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
         self.rows.remove(tables::OWNERS, &tables::owner_bytes(hash, key));
         self.candidates.insert(hash);
-        if self.is_here(hash)? && self.has_payload(key)? {
+        if self.has_piece(hash)? && self.has_payload(key)? {
             self.pins.on_covered(hash);
         }
+        Ok(())
+    }
+
+    /// A live version no longer names a payload. If it is missing, another record takes over, or it is missing no more.
+    fn update_missing(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.rows.has(tables::MISSING, &hash.0)? {
             return Ok(());
         }
@@ -384,6 +392,14 @@ impl<'pins> Batch<'pins> {
         Ok(record.is_some_and(|record| record.payloads().next().is_some()))
     }
 
+    fn note_damage(&mut self, hash: ContentHash) -> Result<(), Error> {
+        if !self.rows.has(tables::DAMAGED, &hash.0)? {
+            self.rows.insert(tables::DAMAGED, &hash.0, ());
+            self.outcome.usage.damaged += 1;
+        }
+        Ok(())
+    }
+
     /// Forgets that the copy of a payload was damaged. Returns whether it was.
     fn forget_damage(&mut self, hash: ContentHash) -> Result<bool, Error> {
         let was = self.rows.has(tables::DAMAGED, &hash.0)?;
@@ -401,11 +417,16 @@ impl<'pins> Batch<'pins> {
         rows.map(|row| row.map(|(pair, live)| (tables::owner_key(pair.value()), live.value()))).collect()
     }
 
+    /// Whether an undecided write has pinned a payload, or it is a shard.
+    fn is_pinned(&self, hash: ContentHash) -> Result<bool, Error> {
+        Ok(self.rows.is_pinned(hash)? || self.block_of_shard(hash)?.is_some())
+    }
+
     fn references(&self, hash: ContentHash) -> Result<References, Error> {
         let (first, last) = tables::owners_of(hash);
         Ok(References {
             is_claimed: self.rows.range(tables::OWNERS, &first..=&last)?.next().transpose()?.is_some(),
-            is_pinned: self.rows.is_pinned(hash)?,
+            is_pinned: self.is_pinned(hash)?,
             is_deferred: self.rows.has(tables::DEFERRED, &hash.0)?,
             is_in_use: self.pins.is_pinned(hash),
         })
@@ -444,6 +465,7 @@ impl<'pins> Batch<'pins> {
         self.rows.insert(tables::PAYLOADS, &hash.0, size);
         self.outcome.usage.payloads += 1;
         self.outcome.usage.payload_bytes = self.outcome.usage.payload_bytes.saturating_add(size);
+        self.on_shard_found(hash)?;
         if !self.rows.has(tables::MISSING, &hash.0)? {
             return Ok(());
         }
@@ -480,17 +502,22 @@ impl<'pins> Batch<'pins> {
     fn lose(&mut self, hash: ContentHash, size: u64) -> Result<Option<u64>, Error> {
         let was_cache = self.unmark_cache(hash)?;
         self.remove_payload(hash, size)?;
+        self.on_shard_lost(hash)?;
+        // Shards of the block still need the claims of covered versions, and their own collection.
+        let has_shards = self.has_piece(hash)?;
+        self.candidates.extend(has_shards.then_some(hash));
         let mut missed = None;
         for (key, live) in self.claimants(hash)? {
-            self.drop_retained(&key, hash)?;
-            if !live {
+            if !has_shards {
+                self.drop_retained(&key, hash)?;
+            }
+            if !live && !has_shards {
                 self.rows.remove(tables::OWNERS, &tables::owner_bytes(hash, &key));
-            } else if missed.is_none() {
+            } else if live && missed.is_none() {
                 let size = self.named_size(&key, hash)?;
                 self.rows.insert(tables::MISSING, &hash.0, (size, &key));
                 if !was_cache {
-                    self.rows.insert(tables::DAMAGED, &hash.0, ());
-                    self.outcome.usage.damaged += 1;
+                    self.note_damage(hash)?;
                 }
                 missed = Some(size);
             }
@@ -523,6 +550,7 @@ impl<'pins> Batch<'pins> {
 
     /// Collects payloads that no record claims, and writes the counters. Returns the rows for the journal.
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
+        self.collect_shards()?;
         for hash in std::mem::take(&mut self.candidates) {
             let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { continue };
             if self.references(hash)?.are_durable() {
@@ -537,6 +565,9 @@ impl<'pins> Batch<'pins> {
             self.delete_file(hash)?;
             self.remove_payload(hash, size)?;
             self.outcome.collected.push(hash);
+            if self.has_piece(hash)? {
+                self.rows.insert(tables::UNOWNED, &hash.0, ());
+            }
         }
         self.queue_newly_kept()?;
         if let Some(mut log) = self.log.take() {

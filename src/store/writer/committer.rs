@@ -168,6 +168,7 @@ impl Committer {
         for request in batch {
             match request {
                 Request::Persist(persist, ..) => changes.persist(persist)?,
+                Request::Shard(row, _) => changes.list_shard(row)?,
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
                 Request::Schedule(rows, _) => changes.reschedule(rows),

@@ -15,6 +15,7 @@ use crate::disks::file::{TempFile, Unlisted};
 use crate::disks::{DiskId, Location};
 use crate::payloads::pins::Pin;
 use crate::remote::RemoteChange;
+use crate::shards::ShardRow;
 use crate::{Booking, Shared, Store, log};
 
 /// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
@@ -79,6 +80,8 @@ pub(crate) enum Request {
     /// A change, with the payloads that waited for its records.
     Persist(Persist, Vec<PayloadRow>, Reply),
     Payload(PayloadRow, Option<Reply>),
+    /// Lists a payload as a shard.
+    Shard(ShardRow, Reply),
     /// Makes that Ed25519 seed the key of this node. Its incarnations begin anew.
     Key([u8; 32], Reply),
     /// Stores a single value under its name.
@@ -113,6 +116,7 @@ impl Request {
             Self::Persist(_, rows, _) => rows,
             Self::Payload(row, _) => std::slice::from_ref(row),
             Self::Key(..)
+            | Self::Shard(..)
             | Self::Meta(..)
             | Self::Schedule(..)
             | Self::RemoteTier(..)
@@ -128,6 +132,7 @@ impl Request {
         match self {
             Self::Persist(.., reply)
             | Self::Key(_, reply)
+            | Self::Shard(_, reply)
             | Self::Meta(.., reply)
             | Self::Schedule(_, reply)
             | Self::RemoteTier(_, reply)

@@ -354,7 +354,17 @@ fn every_route_admits_exactly_the_clients_in_its_row() {
     wrong.extend(matrix.check("HEAD", "/status", AdminsAnd("read"), &PRIVATE));
     wrong.extend(matrix.check("OPTIONS", "/status", Anybody, &PRIVATE));
     // Only nodes may call the peer routes. They authenticate with their TLS keys.
-    for name in Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", "reading", "echo", "greeting"]) {
+    for name in Kind::ALL.iter().map(|kind| kind.name()).chain([
+        "payload",
+        "payloads",
+        "surviving",
+        "reading",
+        "inventory",
+        "stripes",
+        "witness",
+        "echo",
+        "greeting",
+    ]) {
         let statuses = ["", ROOT].map(|key| matrix.node.ask(key, "POST", &format!("/gossip/{name}")).status);
         assert_eq!(statuses, [403; 2], "/gossip/{name}");
     }

@@ -396,7 +396,7 @@ fn holders_members_status_and_doctor_show_the_network() {
     assert_eq!((status["id"].as_str(), status["live_members"].as_u64()), (Some(a.id()), Some(2)));
     assert!(status["disk"]["free"].as_u64().unwrap() > 0 && status["disk"]["reserve"].as_u64().unwrap() > 0, "{status}");
     assert!(run(at(a), &["status", "--all"]).expect(0).text().contains("disk.free"));
-    assert_eq!(run(at(a), &["status"]).expect(0).text().lines().count(), 14);
+    assert_eq!(run(at(a), &["status"]).expect(0).text().lines().count(), 19);
 
     let members = run(at(a), &["members"]).expect(0);
     assert!(members.lines().len() == 3 && members.text().contains(b.id()) && !members.text().contains("dead"), "{}", members.text());

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use gossip_cdn_cluster::{Node, Start, eventually, node_command, noise, refusal};
 
+use crate::access::closed::run;
 use crate::storage::backup::{back_up, restore};
+use crate::storage::shards::await_pieces;
 
 const PREFIX: &str = "s3://tier/one";
 
@@ -103,4 +105,30 @@ fn a_folder_and_its_prefix_belong_together() {
     assert!(refused(&node.data, start(&store, &["--payloads", "s3://tier/two"])).contains("used before"));
     assert!(refused(&node.data, start(&store, &[])).contains("specify its URL with --payloads"));
     assert!(refused(&node.data, start(&store, &["--payloads", "ftp://tier"])).contains("s3://BUCKET/PREFIX"));
+}
+
+#[test]
+fn shards_are_kept_in_the_object_store_and_read_from_it() {
+    let store = Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]);
+    let mut nodes = ["one", "two", "three"]
+        .map(|name| Node::start_with(start(&store, &["--payloads", &format!("s3://tier/{name}"), "--space", "3MB"])));
+    for node in &nodes[1..] {
+        node.introduce(&nodes[0]);
+    }
+    eventually("a first write is acknowledged", || nodes[0].put("/app/first", b"x").status < 300);
+    eventually("all three vote", || nodes.iter().all(|node| node.voters().len() == 3));
+    nodes[0].delete("/app/first");
+    run(&nodes[0], &["settings", "copies=2", "code=2+1"]);
+    let mut files = Vec::new();
+    // The shards of a node take more than its disk.
+    for count in 1..=7 {
+        let bytes = noise(1_000_000, 2 * count);
+        files.push((nodes[0].upload("large", &bytes), bytes));
+        await_pieces(&nodes, 3 * count, 0);
+    }
+    eventually("the object store has the shards alone", || {
+        (10_500_000..10_900_000).contains(&store.status()["payload_bytes"].as_u64().unwrap())
+    });
+    nodes[0].server.kill();
+    assert!(files.iter().all(|(path, bytes)| nodes[1].get(path).body == *bytes));
 }

@@ -20,7 +20,7 @@ fn files(node: &Node) -> Value {
 }
 
 /// The paths of the objects that `ls` lists with that flag.
-fn listed(node: &Node, flag: &str) -> BTreeSet<String> {
+pub(crate) fn listed(node: &Node, flag: &str) -> BTreeSet<String> {
     let ended = run(at(node), &["ls", flag]).expect(0);
     ended.lines().into_iter().filter_map(|line| Some(format!("/{}", line.rsplit(' ').next()?))).collect()
 }

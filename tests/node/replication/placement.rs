@@ -39,7 +39,7 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
     network.nodes.pop().unwrap().server.terminate();
     eventually("copies are missed", || network.total("short") > 0);
     assert!(network.nodes.iter().any(|node| run(node, &["doctor"]).contains("too few copies")));
-    assert_eq!(run(&network.nodes[1], &["settings", "away=1s"]).trim(), "copies=2\naway=1s");
+    assert_eq!(run(&network.nodes[1], &["settings", "away=1s"]).trim(), "copies=2\ncode=off\naway=1s");
     await_copies(&network, 2);
 
     let refused = node_command().args(["drain", "--node", &network.nodes[0].server.url]).output().unwrap();

@@ -9,7 +9,7 @@ use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise};
 const LARGE: usize = 3 << 20;
 
 /// Flips a bit of a file.
-fn flip(path: &Path, offset: u64) {
+pub(super) fn flip(path: &Path, offset: u64) {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -17,7 +17,7 @@ fn flip(path: &Path, offset: u64) {
 }
 
 /// The file of the only large payload of a node.
-fn payload_file(node: &Node) -> PathBuf {
+pub(super) fn payload_file(node: &Node) -> PathBuf {
     let shelves = std::fs::read_dir(node.data.join("payloads")).unwrap();
     let mut files = shelves.flat_map(|shelf| std::fs::read_dir(shelf.unwrap().path()).unwrap()).map(|file| file.unwrap().path());
     files.find(|path| path.extension().is_none()).unwrap()

@@ -395,12 +395,14 @@ impl Checker {
         }
         // The bytes of a covered version stay until the bytes of the covering version arrive.
         named.extend(waiting.iter().filter_map(|blob| self.made.get(blob)).flat_map(|versions| versions.values().flat_map(Made::hashes)));
+        named.extend(waiting.iter().flat_map(|blob| self.memory.blocks_of_twins(*blob)));
         named.extend(&self.wild);
         named.extend(platter.pinned());
         if let Some(hash) = platter.unfounded() {
             return Some(format!("n{host} says that the bytes {hash} are here, and has no file of them"));
         }
-        let nobodys = platter.rows().chain(platter.files().keys().copied()).find(|hash| !named.contains(hash));
+        let nobodys =
+            platter.rows().chain(platter.files().keys().copied()).chain(platter.coded_blocks()).find(|hash| !named.contains(hash));
         nobodys.map(|hash| format!("n{host} keeps the bytes {hash}, which no version names"))
     }
 }

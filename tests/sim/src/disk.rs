@@ -12,6 +12,7 @@
 //! still be detected.
 
 mod keeping;
+pub(crate) mod shards;
 mod view;
 
 use std::cell::{Ref, RefCell};
@@ -27,11 +28,13 @@ use gossip_cdn_protocol::log::outcome::{Pin, PinChange, RequestId};
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
 use gossip_cdn_protocol::model::layout::Layout;
+use gossip_cdn_protocol::model::layout::code::{Piece, Shard};
 use gossip_cdn_protocol::model::layout::retention::{self, References};
 use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId};
 
+use self::shards::ShardFile;
 pub(crate) use self::view::View;
 use crate::base::Base;
 use crate::plant::Plant;
@@ -58,6 +61,8 @@ pub(crate) enum Queued {
     File { name: ContentHash, bytes: Bytes },
     /// The row that says that a payload is here. A transfer or an upload may wait for it.
     Row { name: ContentHash, size: u64, transfer: Option<TransferId>, is_cache: bool },
+    /// A shard that a transfer has brought.
+    Shard { block: ContentHash, shard: Shard, file: ShardFile, transfer: TransferId },
     /// The removal of a file.
     Unlink(ContentHash),
     /// A change that the core wants.
@@ -70,10 +75,18 @@ pub(crate) struct Committed {
     pub(crate) queued: Queued,
     /// Covered versions whose bytes were deleted with it.
     pub(crate) dropped: Vec<Dropped>,
-    /// Kept copies that became cache, each with the versions that named it then.
-    pub(crate) handed_off: Vec<(ContentHash, Vec<(RecordKey, Version)>)>,
+    pub(crate) handed_off: Vec<HandedOff>,
     /// Versions that the disk did not have before.
     pub(crate) fresh: Vec<(BlobId, VersionId)>,
+}
+
+/// A kept copy that became cache, or a shard that was given up.
+#[derive(Debug)]
+pub(crate) struct HandedOff {
+    pub(crate) hash: ContentHash,
+    pub(crate) piece: Piece,
+    /// The versions that named its payload then.
+    pub(crate) naming: Vec<(RecordKey, Version)>,
 }
 
 /// A version of which a block was deleted.
@@ -92,6 +105,7 @@ pub(crate) struct Platter {
     files: BTreeMap<ContentHash, Bytes>,
     /// The size of every payload that is here.
     rows: BTreeMap<ContentHash, u64>,
+    shards: BTreeMap<ContentHash, BTreeMap<Shard, ShardFile>>,
     /// Files whose rows are gone and that are to be unlinked.
     unclaimed: Vec<ContentHash>,
     /// Size and live owners of every payload that a record names.
@@ -145,8 +159,10 @@ impl Platter {
                 }
                 let replaced = self.rows.insert(*name, *size);
                 self.payload_bytes += size - replaced.unwrap_or(0);
+                self.damaged.remove(name);
                 self.on_payload(*name);
             }
+            Queued::Shard { block, shard, file, .. } => self.add_shard(*block, *shard, file.clone()),
             Queued::Unlink(name) => {
                 // Its row may have come back, or an upload may have pinned the same bytes.
                 if !self.rows.contains_key(name) && !self.pins.contains_key(name) {
@@ -177,7 +193,7 @@ impl Platter {
                     }));
                 }
                 std::mem::take(&mut self.committing).into_iter().for_each(|hash| self.settle(hash));
-                handed_off = self.change_keeping(persist).into_iter().map(|hash| (hash, self.naming(hash))).collect();
+                handed_off = self.change_keeping(persist);
                 for member in &persist.members {
                     self.members.insert(member.id, member.clone());
                 }
@@ -314,7 +330,7 @@ impl Platter {
     fn settle(&mut self, hash: ContentHash) {
         let owner = self.owners.get(&hash).and_then(|(size, keys)| Some((*size, *keys.first()?)));
         let here = self.rows.contains_key(&hash);
-        if here || owner.is_none() {
+        if owner.is_none() {
             self.damaged.remove(&hash);
         }
         match owner {
@@ -323,6 +339,10 @@ impl Platter {
             None => {
                 self.missing.remove(&hash);
                 self.owners.remove(&hash);
+                if self.shards.contains_key(&hash) && self.references(hash).is_garbage() {
+                    self.shards.remove(&hash);
+                    self.released.push(hash);
+                }
                 if let Some(size) = self.rows.get(&hash).copied().filter(|_| self.references(hash).is_garbage()) {
                     self.rows.remove(&hash);
                     self.payload_bytes -= size;
@@ -349,7 +369,7 @@ impl Platter {
         }
         self.files.remove(&hash);
         self.payload_bytes -= self.rows.remove(&hash).unwrap_or(0);
-        for retained in self.retained.values_mut() {
+        for retained in self.retained.values_mut().filter(|_| !self.shards.contains_key(&hash)) {
             retained.retain(|version| version.content.blocks().any(|block| block.hash != hash));
         }
         self.settle(hash);
@@ -363,7 +383,7 @@ impl Platter {
 
     /// Removes payloads without an owner and files without rows, as at a start.
     fn sweep(&mut self) {
-        let all: Vec<ContentHash> = self.rows.keys().copied().collect();
+        let all: Vec<ContentHash> = self.rows().chain(self.coded_blocks()).collect();
         all.into_iter().for_each(|hash| self.settle(hash));
         self.unclaimed.clear();
         self.files.retain(|hash, _| self.rows.contains_key(hash));
@@ -543,7 +563,7 @@ impl Disk {
         if let (Some(Plant::LostUpdate), Queued::Persist(persist)) = (self.plant, &mut queued) {
             let waits = |key: RecordKey| {
                 self.queue.iter().any(|queued| match queued {
-                    Queued::File { .. } | Queued::Row { .. } | Queued::Unlink(_) => false,
+                    Queued::File { .. } | Queued::Row { .. } | Queued::Shard { .. } | Queued::Unlink(_) => false,
                     Queued::Persist(earlier) => earlier.records.iter().any(|change| change.key == key),
                 })
             };
@@ -603,7 +623,7 @@ impl Disk {
     /// The first persist in the queue, if there is one.
     pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::calls::PersistId> {
         self.queue.iter().find_map(|queued| match queued {
-            Queued::File { .. } | Queued::Row { .. } | Queued::Unlink(_) => None,
+            Queued::File { .. } | Queued::Row { .. } | Queued::Shard { .. } | Queued::Unlink(_) => None,
             Queued::Persist(persist) => Some(persist.id),
         })
     }
@@ -637,6 +657,9 @@ impl Disk {
         let mut platter = self.platter.borrow_mut();
         if platter.is_sound(hash) && !platter.pins.contains_key(&hash) {
             platter.rot(hash);
+        }
+        for file in platter.shards.get_mut(&hash).into_iter().flat_map(BTreeMap::values_mut) {
+            file.is_rotten = true;
         }
     }
 

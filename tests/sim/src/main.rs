@@ -46,6 +46,9 @@ struct Arguments {
     /// Keep 1 to 3 copies of each payload, with every fault on, while disks fill and nodes are drained.
     #[arg(long)]
     placement: bool,
+    /// The same, while operators set and change erasure codes, and one node computes wrong shards.
+    #[arg(long, requires = "placement")]
+    shards: bool,
     /// A scenario with clients and faults of its own.
     #[arg(long, conflicts_with_all = ["locks", "strong", "owners", "placement"])]
     scenario: Option<Scenario>,
@@ -196,6 +199,9 @@ impl Arguments {
         if self.placement {
             replay += " --placement";
         }
+        if self.shards {
+            replay += " --shards";
+        }
         if self.owners {
             replay += " --owners";
         }
@@ -233,6 +239,7 @@ fn main() -> io::Result<ExitCode> {
         strong: arguments.strong,
         owners: arguments.owners,
         placement: arguments.placement,
+        shards: arguments.shards,
         scenario: arguments.scenario,
         plant: arguments.plant,
         trace: arguments.trace,

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use gossip_cdn_protocol::planted::{self, Bug};
 
-use crate::models::{foundings, purges};
+use crate::models::{foundings, pieces, purges};
 use crate::report::{Outcome, swarm};
 use crate::traps::TRAPS;
 use crate::world::Settings;
@@ -61,6 +61,9 @@ const IN_STRONG_BUCKETS: [Bug; 18] = [
 
 /// The bugs that show only where nodes hand off copies.
 const IN_PLACEMENT: [Bug; 5] = [Bug::NoMark, Bug::MarkAfterAsking, Bug::StaleAnswerCounted, Bug::CacheCounted, Bug::NamesUnchecked];
+
+/// The bugs that show only with erasure codes.
+const WITH_SHARDS: [Bug; 3] = [Bug::OwnMarkedPiece, Bug::WholesTooFew, Bug::ShardUnchecked];
 
 /// A bug put in on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,12 +153,17 @@ impl Plant {
         if is_among(&purges::BUGS) {
             return (1..=ENOUGH).find_map(|seed| Some((seed, purges::simulate(seed, self.of_core()).err()?)));
         }
+        if is_among(&pieces::BUGS) {
+            return (1..=ENOUGH).find_map(|seed| Some((seed, pieces::simulate(seed, self.of_core()).err()?)));
+        }
         if is_among(&foundings::BUGS) {
             return (1..=ENOUGH).find_map(|seed| Some((seed, foundings::simulate(seed, self.of_core()).err()?)));
         }
         let usual = if is_among(&IN_STRONG_BUCKETS) { Settings::of_strong() } else { Settings::default() };
         let usual = if is_among(&AMONG_LOCKS) { Settings::of_locks() } else { usual };
-        let settings = Settings { plant: Some(self), owners: is_among(&AMONG_OWNERS), placement: is_among(&IN_PLACEMENT), ..usual };
+        let shards = is_among(&WITH_SHARDS);
+        let settings =
+            Settings { plant: Some(self), owners: is_among(&AMONG_OWNERS), placement: shards || is_among(&IN_PLACEMENT), shards, ..usual };
         (1..=ENOUGH).step_by(AT_ONCE).find_map(|first| swarm(first, AT_ONCE as u64, &settings, AT_ONCE).into_iter().find_map(noticed))
     }
 

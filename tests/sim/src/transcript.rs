@@ -128,7 +128,10 @@ impl Transcript {
             }
             Answer::Grants(grants) => format!("{} grants", grants.ledger.entries().count()),
             Answer::Holds(answer) => if answer.holds { "held" } else { "not held" }.into(),
-            Answer::Keeps(kept) => format!("keeps [{}]", hashes(&kept.hashes)),
+            Answer::Keeps(kept) => {
+                let shards = String::from_iter(kept.shards.iter().map(|(block, shards)| format!(" {}{shards:?}", hash(*block))));
+                format!("keeps [{}]{shards}", hashes(&kept.hashes))
+            }
             Answer::Layout(layout) => format!("layout of {}", layout.offers.len()),
             Answer::Probe(probed) => if probed.alive { "alive" } else { "not reached" }.into(),
             Answer::Pin(answer) => format!("pins {:?}", answer.states),

@@ -1,9 +1,11 @@
 //! Tests that replicas move to their assigned nodes and are repaired after a loss. The simulator checks that every
 //! handoff leaves enough copies.
 
+mod shards;
+
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError};
+use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError, SettingsChange};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::world::Unsynced;
@@ -156,7 +158,9 @@ fn a_guest_neither_changes_the_settings_nor_gets_the_founders_last_copy() {
     world.set_copies(0, 2, 60);
     world.run_for(seconds(15));
     let mut world = filled(world);
-    let call = world.ask(1, Command::Layout(LayoutChange::Settings(None, Some(0)))).expect("the host runs");
+    let call = world
+        .ask(1, Command::Layout(LayoutChange::Settings(SettingsChange { away: Some(0), ..SettingsChange::default() })))
+        .expect("the host runs");
     assert_eq!((world.reply(call), copies(&world)), (Some(Reply::Layout(Err(LayoutError::Guest))), (2, 2)));
     world.drain(0, true);
     world.run_for(seconds(60));

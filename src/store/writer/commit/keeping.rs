@@ -2,6 +2,7 @@
 //! cached copies can be evicted. This file also defers the collection of a payload. The rules are in [`retention`].
 
 use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange};
 use redb::Error;
 
@@ -13,13 +14,16 @@ impl Batch<'_> {
     pub(super) fn change_keeping(&mut self, hash: ContentHash, change: KeepingChange) -> Result<(), Error> {
         match change {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
-            KeepingChange::HandOff(names) => {
-                if self.references(hash)?.allow_handoff(names, self.rows.names(hash)?) {
-                    self.let_go(hash)?;
+            KeepingChange::HandOff(piece, names) => {
+                if self.references(hash)?.allow_handoff(piece, names, self.rows.names(hash)?) {
+                    match piece {
+                        Piece::Whole => self.let_go(hash)?,
+                        Piece::Shard(shard) => self.unlist_shard(hash, shard)?,
+                    }
                 }
             }
             KeepingChange::Defer => {
-                if self.is_here(hash)? {
+                if self.has_piece(hash)? {
                     self.rows.insert(tables::DEFERRED, &hash.0, ());
                 }
             }
@@ -60,7 +64,7 @@ impl Batch<'_> {
         let hash = row.hash;
         let before = self.rows.copy(hash)?;
         self.payload(hash, row.size, row.inline.as_ref(), row.location)?;
-        if retention::arrives_as_cache(before, self.rows.is_pinned(hash)?) { self.mark_cache(hash) } else { Ok(()) }
+        if retention::arrives_as_cache(before, self.is_pinned(hash)?) { self.mark_cache(hash) } else { Ok(()) }
     }
 
     fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {
@@ -103,7 +107,7 @@ mod tests {
     }
 
     fn letting_go(fixture: &Fixture) -> KeepingChange {
-        KeepingChange::HandOff(fixture.store.names(ContentHash::of(BYTES)).unwrap().unwrap())
+        KeepingChange::HandOff(Piece::Whole, fixture.store.names(ContentHash::of(BYTES)).unwrap().unwrap())
     }
 
     async fn change(fixture: &Fixture, change: KeepingChange) {

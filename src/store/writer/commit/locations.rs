@@ -69,7 +69,7 @@ impl Batch<'_> {
                     true
                 }
                 Some((_, location)) => location.disk == disk,
-                None => self.rows.has(tables::MISSING, &hash.0)? || self.rows.is_pinned(hash)?,
+                None => self.rows.lacks(hash)? || self.rows.is_pinned(hash)?,
             };
             if is_needed {
                 continue;

@@ -39,6 +39,7 @@ impl Batch<'_> {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::log::outcome::RequestId;
+    use gossip_cdn_protocol::model::layout::code::Piece;
     use gossip_cdn_protocol::model::layout::retention::KeepingChange;
     use gossip_cdn_protocol::{Content, Persist, Record, Store as _};
     use uuid::Uuid;
@@ -160,7 +161,7 @@ mod tests {
             transfer(&fixture, &bytes, true).await;
             assert_eq!(fixture.store.usage().cached, 1);
             commit(&fixture, adding(pin(&bytes, 1))).await;
-            let keeping = vec![(hash, KeepingChange::HandOff(fixture.store.names(hash).unwrap().unwrap()))];
+            let keeping = vec![(hash, KeepingChange::HandOff(Piece::Whole, fixture.store.names(hash).unwrap().unwrap()))];
             commit(&fixture, Persist { keeping, ..Persist::default() }).await;
             assert_eq!(fixture.store.usage().cached, 0);
             fixture.persist(&[(blob(2), &write(&record, 1, 6, Content::Tombstone))]).await;

@@ -20,10 +20,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Record, Version, VersionId};
 
 use super::{Checker, Made};
 use crate::disk::Platter;
+use crate::disk::shards::is_readable;
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
@@ -63,6 +65,11 @@ impl Memory {
         self.twins_of(blob, id).next().is_some()
     }
 
+    /// The blocks of a blob's versions whose names other versions have too.
+    pub(super) fn blocks_of_twins(&self, blob: BlobId) -> impl Iterator<Item = ContentHash> {
+        self.twins.iter().filter(move |twin| twin.blob == blob).flat_map(|twin| twin.version.content.blocks()).map(|block| block.hash)
+    }
+
     fn twins_of(&self, blob: BlobId, id: VersionId) -> impl Iterator<Item = &Twin> {
         self.twins.iter().filter(move |twin| twin.blob == blob && twin.version.id() == id)
     }
@@ -89,12 +96,12 @@ impl Memory {
     }
 }
 
-/// The sound bytes on a disk that are named there by a version that is expected to stay.
+/// The blocks that are named on a disk by a version that is expected to stay.
 fn claimed(disk: &Platter, expected: &BTreeMap<BlobId, BTreeSet<VersionId>>) -> impl Iterator<Item = ContentHash> {
     let stays = |blob: BlobId, id: VersionId| expected.get(&blob).is_some_and(|live| live.contains(&id));
     let versions =
         disk.records().flat_map(move |(key, record)| record.versions().iter().filter(move |version| stays(key.blob, version.id())));
-    versions.flat_map(|version| version.content.blocks()).map(|block| block.hash).filter(|hash| disk.is_sound(*hash))
+    versions.flat_map(|version| version.content.blocks()).map(|block| block.hash)
 }
 
 impl Checker {
@@ -143,7 +150,7 @@ impl Checker {
             .flat_map(|(blob, versions)| versions.iter().filter(|(_, made)| made.durable).map(|(id, _)| (*blob, *id)).collect::<Vec<_>>());
         let lost: Vec<(BlobId, VersionId)> = durable.filter(|(blob, id)| !on_some_disk(*blob, *id)).collect();
         self.memory.lost.extend(lost);
-        self.memory.endangered.extend(before.rows());
+        self.memory.endangered.extend(before.rows().chain(before.coded_blocks()));
         // If a covering version is lost, the version that it covered is live again, and its bytes may be gone already.
         let here = self.claimed(disks.iter().copied());
         let all = self.made.values().flat_map(|versions| versions.values()).flat_map(Made::hashes);
@@ -151,10 +158,17 @@ impl Checker {
         self.memory.endangered.extend(gone);
     }
 
-    /// The bytes that some disk has together with a version that names them there and is expected to stay.
+    /// The bytes that can be read from disks on which a version names them that is expected to stay.
     pub(crate) fn claimed<'a>(&self, disks: impl Iterator<Item = &'a Platter>) -> BTreeSet<ContentHash> {
         let expected = self.expected();
-        disks.flat_map(|disk| claimed(disk, &expected)).collect()
+        let mut pieces = BTreeMap::<_, Vec<_>>::new();
+        for disk in disks {
+            for hash in claimed(disk, &expected) {
+                let whole = disk.is_sound(hash).then_some(Piece::Whole);
+                pieces.entry(hash).or_default().extend(disk.sound_shards(hash).map(Piece::Shard).chain(whole));
+            }
+        }
+        pieces.into_iter().filter(|(_, pieces)| is_readable(pieces)).map(|(hash, _)| hash).collect()
     }
 
     /// These bytes may be lost.

@@ -2,10 +2,11 @@
 //! [`gossip_cdn_protocol::model::layout::retention`].
 
 use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange, LocalCopy, Names, Space};
 use gossip_cdn_protocol::{ContentHash, Persist, Version};
 
-use super::{Disk, Platter, Queued};
+use super::{Disk, HandedOff, Platter, Queued};
 use crate::plant::Plant;
 
 /// The space of a disk that never fills.
@@ -14,22 +15,22 @@ const PLENTY: u64 = 3 << 30;
 impl Platter {
     /// Begins the deferrals of a persist. This disk collects a payload at once, so they come before its other changes.
     pub(super) fn defer(&mut self, persist: &Persist) {
-        let deferred = persist.keeping.iter().filter(|(hash, change)| *change == KeepingChange::Defer && self.rows.contains_key(hash));
-        self.deferred.extend(deferred.map(|(hash, _)| *hash));
+        let deferred = persist.keeping.iter().filter(|(hash, change)| *change == KeepingChange::Defer && self.has_piece(*hash));
+        self.deferred.extend(Vec::from_iter(deferred.map(|(hash, _)| *hash)));
     }
 
-    /// Applies what a persist says about placement. Returns the kept copies that became cache.
-    pub(super) fn change_keeping(&mut self, persist: &Persist) -> Vec<ContentHash> {
+    /// Applies what a persist says about placement.
+    pub(super) fn change_keeping(&mut self, persist: &Persist) -> Vec<HandedOff> {
         persist.layout.iter().for_each(|layout| self.layout.clone_from(layout));
         let mut handed_off = Vec::new();
         for &(hash, change) in &persist.keeping {
             match change {
                 KeepingChange::Keep => _ = self.cache.remove(&hash),
-                KeepingChange::HandOff(names) => {
+                KeepingChange::HandOff(piece, names) => {
                     let mut references = self.references(hash);
                     references.is_pinned &= self.plant != Some(Plant::PinLetGo);
-                    if self.has_row(hash) && references.allow_handoff(names, self.names(hash)) && self.cache.insert(hash) {
-                        handed_off.push(hash);
+                    if references.allow_handoff(piece, names, self.names(hash)) && self.let_go(hash, piece) {
+                        handed_off.push(HandedOff { hash, piece, naming: self.naming(hash) });
                         self.released.push(hash);
                     }
                 }
@@ -42,6 +43,14 @@ impl Platter {
             }
         }
         handed_off
+    }
+
+    /// Returns whether the piece was kept here.
+    fn let_go(&mut self, hash: ContentHash, piece: Piece) -> bool {
+        match piece {
+            Piece::Whole => self.has_row(hash) && self.cache.insert(hash),
+            Piece::Shard(shard) => self.remove_shard(hash, shard),
+        }
     }
 
     fn waive(&mut self, hash: ContentHash) {
@@ -80,8 +89,8 @@ impl Platter {
 
     pub(super) fn space(&self) -> Space {
         let (given, cached) = (self.space.unwrap_or(PLENTY), self.cache.iter().map(|hash| self.rows[hash]).sum::<u64>());
-        let room = if self.is_short { 0 } else { given.saturating_sub(self.payload_bytes - cached) };
-        Space { given, room, has_cache: !self.cache.is_empty() }
+        let room = if self.is_short { 0 } else { given.saturating_sub(self.payload_bytes - cached + self.shard_bytes()) };
+        Space { given, room, has_cache: !self.cache.is_empty(), has_shards: !self.shards.is_empty() }
     }
 
     /// Whether a payload is here with the right bytes, and is not cache.

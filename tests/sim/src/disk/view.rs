@@ -12,7 +12,7 @@ use gossip_cdn_protocol::log::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::Layout;
-use gossip_cdn_protocol::model::layout::retention::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{ContentHash, Record, Store, StoreError};
@@ -72,6 +72,15 @@ impl Store for View {
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         Ok(self.0.borrow().copy(hash))
+    }
+
+    fn shards(&self, hash: ContentHash) -> Result<Vec<LocalShard>, StoreError> {
+        Ok(self.0.borrow().local_shards(hash).collect())
+    }
+
+    /// No simulated client can upload the bytes of a shard.
+    fn is_shard(&self, _: ContentHash) -> Result<bool, StoreError> {
+        Ok(false)
     }
 
     fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError> {

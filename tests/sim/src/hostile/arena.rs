@@ -185,6 +185,7 @@ impl Arena {
             }
             Output::Persist(persist) => self.hosts[number].disk.queue(Queued::Persist(persist)),
             Output::Inspect(call, hashes) => self.queue.push_back((number, Input::Inspected(call, hashes))),
+            Output::FetchShard(fetch) => self.queue.push_back((number, Input::Fetched(fetch.transfer, vec![]))),
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Event(Event::Delivered(_)) => self.survived.delivered += 1,
             Output::Stop(_) | Output::IdentityTaken(_) => self.restart(number),

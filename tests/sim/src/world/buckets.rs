@@ -124,6 +124,7 @@ impl World {
             0..6 => return self.read_by_dice(host, bucket, key),
             6..16 if !exists => bucket.make(),
             6..12 if is_brief => bucket.remove(),
+            6..10 if self.settings.shards => bucket.put_sized(key, payload, 300_000),
             6..10 => bucket.put(key, payload),
             17 if exists => return self.rename(host, bucket, key),
             19 => bucket.put_sized(key, payload, 4 << 20),

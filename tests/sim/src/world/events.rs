@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::{ClientCall, OwnCall, TransferId};
+use gossip_cdn_protocol::io::ShardFetch;
 use gossip_cdn_protocol::io::{CallError, Fetch};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Request};
 use gossip_cdn_protocol::{BlobId, ContentHash, Input};
@@ -41,6 +42,8 @@ pub(super) enum Event {
         to: Generation,
         fetch: Fetch,
     },
+    /// A host follows the recipe for a shard.
+    FetchShard(Generation, Box<ShardFetch>),
     Arrive {
         to: Generation,
         transfer: TransferId,
@@ -96,6 +99,7 @@ impl Event {
             | Self::Joined((host, _), ..)
             | Self::Serve { from: host, .. }
             | Self::Arrive { to: (host, _), .. }
+            | Self::FetchShard((host, _), _)
             | Self::Synced((host, _))
             | Self::Look((host, _), _)
             | Self::Input((host, _), _) => Some(*host),
@@ -235,6 +239,7 @@ impl World {
             Event::Join { from, call, join } => self.register(from, call, &join),
             Event::Joined(generation, call, result) => self.joined(generation, call, result),
             Event::Serve { from, to, fetch } => self.serve(from, to, &fetch),
+            Event::FetchShard(generation, fetch) => self.fetch_shard(generation, &fetch),
             Event::Arrive { to, transfer, results } => self.arrive(to, transfer, results),
             Event::Synced(generation) if self.lives(generation) => self.synced(generation.0),
             Event::Input(generation, input) if self.lives(generation) => self.input(generation.0, *input),

@@ -34,6 +34,8 @@ pub struct Settings {
     pub strong: bool,
     /// Whether each payload is kept by only some nodes. Every kind of fault is on then.
     pub placement: bool,
+    /// Whether operators also set erasure codes, and one host has a faulty encoder. It needs [`Self::placement`].
+    pub shards: bool,
     /// A scenario with faults of its own, which runs instead of a random plan.
     pub scenario: Option<Scenario>,
     /// A bug to plant.
@@ -54,6 +56,7 @@ impl Default for Settings {
             locks: false,
             strong: false,
             placement: false,
+            shards: false,
             scenario: None,
             plant: None,
             trace: false,

@@ -17,6 +17,7 @@ use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist, Version};
 
 use super::{CLUSTER, World};
 use crate::client::Bucket;
+use crate::disk::shards::fatal_losses;
 use crate::quorum::Chosen;
 use crate::transcript;
 
@@ -197,8 +198,9 @@ impl World {
         })
     }
 
+    /// Shards count as the whole copies that would survive as many losses.
     pub(super) fn disks_keeping(&self, hash: ContentHash) -> usize {
-        self.hosts.iter().filter(|host| host.disk.platter().keeps(hash)).count()
+        fatal_losses(self.hosts.iter().map(|host| host.disk.platter().kept_pieces(hash)))
     }
 
     /// Why rule 3 does not hold yet.

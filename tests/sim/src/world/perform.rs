@@ -67,6 +67,7 @@ impl World {
             Output::Reply(call, reply) => self.on_reply(number, call, reply),
             Output::Persist(persist) => self.persist(number, persist, writing),
             Output::Inspect(call, hashes) => self.inspect(number, call, hashes),
+            Output::FetchShard(fetch) => self.begin_shard_fetch(number, fetch),
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Hurry(transfer) => {
                 let is_throttled = self.hosts[number].landings.get(&transfer).is_none_or(|landing| landing.lane == Lane::Throttled);
@@ -321,6 +322,7 @@ impl World {
                 Queued::Persist(persist) if !early => self.input(number, Input::Persisted(persist.id, Ok(()))),
                 Queued::Persist(_) | Queued::File { .. } | Queued::Unlink(_) | Queued::Row { transfer: None, .. } => {}
                 Queued::Row { transfer: Some(transfer), .. } => self.landed(number, transfer),
+                Queued::Shard { block, transfer, .. } => self.input(number, Input::Fetched(transfer, vec![(block, Ok(()))])),
             }
         }
         self.sync(number);
@@ -329,7 +331,7 @@ impl World {
     pub(super) fn check_commit(&mut self, number: usize, committed: &Committed) {
         let persist = match &committed.queued {
             Queued::Persist(persist) => persist,
-            Queued::Row { .. } | Queued::File { .. } | Queued::Unlink(_) => return,
+            Queued::Row { .. } | Queued::Shard { .. } | Queued::File { .. } | Queued::Unlink(_) => return,
         };
         self.watch_log(number, &persist.log);
         for change in &persist.records {
@@ -339,7 +341,7 @@ impl World {
                 self.hosts[number].shadow.remove(&change.key);
             }
         }
-        committed.handed_off.iter().for_each(|(hash, naming)| self.check_handoff(number, *hash, naming));
+        committed.handed_off.iter().for_each(|handed_off| self.check_handoff(number, handed_off));
         self.checker.on_issued(self.hosts[number].id, persist.incarnation.unwrap_or_default());
         self.on_stored(number, &committed.fresh);
         self.report.needed += self.checker.on_fresh(number, &committed.fresh, &mut self.report.spread);

@@ -4,26 +4,31 @@
 //!    it. N is the lowest `copies` setting so far. If there is a hostile guest, N is one less, but at least 1. Copies
 //!    that were corrupted after the node asked its peers for confirmation are subtracted from N. The rule does not
 //!    apply if a disk was restored from a backup in that time.
-//! 2. After the network has converged, every payload has N replicas.
+//! 2. After the network has converged, every payload has N replicas, or exactly the shards of its code.
+//!
+//! Shards count as the replicas that would survive as many losses, and a code as the setting that would.
 //!
 //! In a **fickle** world, node capacities change several times per second, and nodes receive false capacities and
 //! replica counts. Nodes then rarely agree on placement, so only the handoff rule prevents data loss.
+
+mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 use std::time::Duration;
 
-use gossip_cdn_protocol::calls::PeerCall;
-use gossip_cdn_protocol::io::{Reply, Standing};
+use gossip_cdn_protocol::io::{Inquirer, Reply, Standing};
 use gossip_cdn_protocol::log::message::Channel;
-use gossip_cdn_protocol::model::item::RecordKey;
-use gossip_cdn_protocol::model::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig};
+use gossip_cdn_protocol::model::layout::code::Piece;
+use gossip_cdn_protocol::model::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig, SettingsChange};
 use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};
-use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store, Version};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store};
 use rand::RngExt;
 
 use super::{Event, Host, SECOND, Unsynced, World};
 use crate::client::ClientRequest;
+use crate::disk::HandedOff;
+use crate::disk::shards::fatal_losses;
 use crate::transcript;
 
 /// A seed with placement has this fraction of the seconds and of the writes of another.
@@ -46,6 +51,10 @@ pub(super) struct Placed {
     /// When a copy rotted, or a whole disk was put back.
     losses: Vec<(u64, Option<ContentHash>)>,
     handed_off: u64,
+    /// The host whose encoder computes wrong shards.
+    faulty_encoder: Option<usize>,
+    /// The shards that hosts have copied, and those that were computed for them.
+    shards_fetched: [u64; 2],
 }
 
 impl Placed {
@@ -92,12 +101,13 @@ impl World {
         }
     }
 
-    /// An operator sets the copies, 0 for all, and the seconds of `away`.
+    /// An operator sets the copies, 0 for all, the seconds of `away`, and no code.
     pub fn set_copies(&mut self, host: usize, copies: u8, away: u32) {
         let copies = NonZeroU8::new(copies).map_or(CopyCount::All, CopyCount::Of);
         self.placed.had_all |= copies == CopyCount::All;
         self.placed.least = self.placed.least.into_iter().chain(copies.number()).min();
-        self.ask(host, Command::Layout(LayoutChange::Settings(Some(copies), Some(away))));
+        let change = SettingsChange { copies: Some(copies), away: Some(away), code: Some(None) };
+        self.ask(host, Command::Layout(LayoutChange::Settings(change)));
     }
 
     /// An operator begins or ends the draining of a host.
@@ -142,7 +152,8 @@ impl World {
         }
         (0..count).for_each(|host| self.start_process(host));
         self.set_copies_by_dice(0, 1);
-        (0..EARLY).for_each(|n| _ = self.write(0, ClientRequest::put(None, u64::MAX - n, 1000)));
+        let size = if self.settings.shards { 300_000 } else { 1000 };
+        (0..EARLY).for_each(|n| _ = self.write(0, ClientRequest::put(None, u64::MAX - n, size)));
         for _ in 0..self.settings.writes / SHORTER {
             let at = self.rng.random_range(SECOND..end);
             self.at(at, Event::Write);
@@ -166,7 +177,8 @@ impl World {
 
     /// Gives the hosts their space back. One may stay full or drained, unless the others need it.
     pub(super) fn relieve_placement(&mut self) {
-        let spares_one = !self.placed.is_fickle && !self.settings.owners && !self.placed.had_all && !self.settings.strong;
+        let spares_one =
+            !self.placed.is_fickle && !self.settings.owners && !self.placed.had_all && !self.settings.strong && !self.settings.shards;
         for host in (usize::from(spares_one)..self.hosts.len()).filter(|_| self.placed.is_on()).collect::<Vec<_>>() {
             self.hosts[host].disk.give(None);
             if self.placed.is_fickle || self.is_drained(host) {
@@ -182,6 +194,8 @@ impl World {
     }
 
     fn set_copies_by_dice(&mut self, host: usize, least: u8) {
+        // The checks expect what the weakest setting so far has promised.
+        let least = if self.settings.shards && (least > 0 || self.rng.random()) { 3 } else { least };
         let (copies, away) = (self.rng.random_range(least..4), self.rng.random_range(0..10));
         self.set_copies(host, copies, away);
     }
@@ -194,6 +208,9 @@ impl World {
         let next = self.now + self.rng.random_range(0..if self.placed.is_fickle { SECOND / 4 } else { SECOND });
         self.at(next, Event::Stir);
         let (host, other) = (self.rng.random_range(0..self.hosts.len()), self.rng.random_range(0..self.hosts.len()));
+        if self.settings.shards {
+            self.stir_code(host);
+        }
         match self.rng.random_range(0..100) {
             0 => self.set_copies_by_dice(host, 0),
             1..4 if !self.settings.owners => self.rot_by_dice(host),
@@ -209,9 +226,13 @@ impl World {
     }
 
     /// A host reads copies for a peer. That takes about as long as an fsync.
-    pub(super) fn inspect(&mut self, number: usize, call: PeerCall, mut hashes: Vec<ContentHash>) {
+    pub(super) fn inspect(&mut self, number: usize, call: Inquirer, mut hashes: Vec<ContentHash>) {
         hashes.iter().for_each(|hash| self.look_at(number, *hash));
-        hashes.retain(|hash| self.hosts[number].disk.bytes(*hash).is_some());
+        let shards = self.read_shards(number, |file| hashes.contains(&file));
+        hashes.retain(|hash| shards.contains(hash) || self.hosts[number].disk.bytes(*hash).is_some());
+        if matches!(call, Inquirer::Own(_)) {
+            self.placed.asked.insert(number, self.now);
+        }
         let at = self.now + self.fsync(number);
         self.at(at, Event::Input(self.hosts[number].this_generation(), Box::new(Input::Inspected(call, hashes))));
     }
@@ -222,7 +243,7 @@ impl World {
             self.placed.asked.insert(number, self.now);
         }
         if let (Request::Layout(layout), true) = (request, attacks) {
-            layout.settings = Some(NetworkSettings { serial: 1 << 47, copies: CopyCount::Of(NonZeroU8::MIN), away: 0 });
+            layout.settings = Some(NetworkSettings { serial: 1 << 47, copies: CopyCount::Of(NonZeroU8::MIN), away: 0, code: None });
             let honest = layout.offers.iter_mut().filter(|(id, _)| !self.is_hostile(**id));
             honest.for_each(|(_, offer)| (offer.serial, offer.space) = (offer.serial + 1, 0));
         }
@@ -234,6 +255,7 @@ impl World {
             && (attacks || kind == Kind::Keeps && self.placed.is_fickle && !self.healing && self.rng.random())
         {
             keeps.hashes = self.hosts[number].disk.view().claimed(None, MAX_COUNTED).into_iter().flatten().collect();
+            self.boast_of_shards(number, keeps);
         }
     }
 
@@ -256,20 +278,22 @@ impl World {
     }
 
     /// Checks rule 1.
-    pub(super) fn check_handoff(&mut self, number: usize, hash: ContentHash, naming: &[(RecordKey, Version)]) {
-        self.note(Some(number), format_args!("hands off {}", transcript::hash(hash)));
+    pub(super) fn check_handoff(&mut self, number: usize, &HandedOff { hash, piece, ref naming }: &HandedOff) {
+        self.note(Some(number), format_args!("hands off {piece:?} of {}", transcript::hash(hash)));
         self.placed.handed_off += 1;
         self.checker.on_handed_off(number, naming.iter().map(|(key, version)| (key.blob, version.id())));
         let asked = self.placed.asked.get(&number).copied().unwrap_or(self.now);
         let lost = |what| self.placed.losses.iter().filter(|(at, lost)| *at >= asked && *lost == what).count();
-        if lost(None) > 0 || self.hosts[number].is_hostile() {
+        // A host may give up a shard for a whole copy of its own, because no loss takes only one of them.
+        let is_replaced = piece != Piece::Whole && (self.hosts[number].disk.platter().keeps(hash) || lost(Some(hash)) > 0);
+        if lost(None) > 0 || self.hosts[number].is_hostile() || is_replaced {
             return;
         }
         let due = self.promised(self.placed.least.unwrap_or(usize::MAX)).saturating_sub(lost(Some(hash)));
         for (key, version) in naming {
             let is_covered = self.hosts.iter().any(|host| host.disk.record(*key).versions().iter().any(|other| other.dominates(version)));
-            let keeps = |host: &&Host| host.number != number && host.disk.platter().keeps(hash) && host.disk.record(*key).covers(version);
-            let left = self.honest().filter(keeps).count();
+            let naming = self.honest().filter(|host| host.disk.record(*key).covers(version));
+            let left = fatal_losses(naming.map(|host| host.disk.platter().kept_pieces(hash)));
             self.checker.require(is_covered || left >= due, || format!("n{number} hands off {hash}, and leaves {left} of {due} copies"));
         }
     }
@@ -287,6 +311,12 @@ impl World {
         let is_exact = self.forger.is_none() && first.candidates.iter().all(|candidate| candidate.offer.room > 1 << 20);
         let most = first.settings.copies.number().filter(|_| is_exact).unwrap_or(usize::MAX);
         here.iter().find_map(|hash| {
+            if let Some(code) = shards::code_of(running[0], first.settings, *hash) {
+                return self.shard_gap(running, *hash, code, &first.candidates);
+            }
+            if running.iter().any(|host| host.disk.platter().shard_files(*hash).next().is_some()) && is_exact {
+                return Some(format!("{hash} still has shards"));
+            }
             let kept = running.iter().filter(|host| host.disk.platter().keeps(*hash)).count();
             (!(due..=most).contains(&kept)).then(|| format!("{hash} has {kept} kept copies instead of {due}"))
         })

@@ -85,17 +85,21 @@ impl World {
         let mut total = 0;
         for (n, missing) in fetch.wants.iter().enumerate() {
             self.look_at(from, missing.hash);
-            let arrived =
-                match self.hosts[from].disk.bytes(missing.hash).filter(|bytes| self.forger.is_none() || bytes.size == missing.size) {
-                    Some(bytes) if n == whole && short => Arrived::Short(bytes),
-                    _ if n >= whole => Arrived::Unreachable,
-                    None => Arrived::Absent,
-                    Some(bytes) if lies => {
-                        self.acted(FaultKind::WrongBytes);
-                        Arrived::Bytes(Bytes { seed: bytes.seed ^ 1 << 60, ..bytes })
-                    }
-                    Some(bytes) => Arrived::Bytes(bytes),
-                };
+            let mut found = self.hosts[from].disk.bytes(missing.hash);
+            if found.is_none() && self.hosts[from].disk.platter().has_piece(missing.hash) {
+                let holders = self.answering(to.0, &fetch.shard_holders);
+                found = self.join_shards(missing.hash, &holders);
+            }
+            let arrived = match found.filter(|bytes| self.forger.is_none() || bytes.size == missing.size) {
+                Some(bytes) if n == whole && short => Arrived::Short(bytes),
+                _ if n >= whole => Arrived::Unreachable,
+                None => Arrived::Absent,
+                Some(bytes) if lies => {
+                    self.acted(FaultKind::WrongBytes);
+                    Arrived::Bytes(Bytes { seed: bytes.seed ^ 1 << 60, ..bytes })
+                }
+                Some(bytes) => Arrived::Bytes(bytes),
+            };
             total += missing.size;
             results.push((missing.hash, arrived));
         }

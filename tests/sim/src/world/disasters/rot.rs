@@ -13,7 +13,9 @@ use crate::world::{Event, SECOND, World};
 impl World {
     /// A payload rots on the disk of a host, and a scrub follows later.
     pub(in crate::world) fn rot_by_dice(&mut self, number: usize) {
-        let here: Vec<ContentHash> = self.hosts[number].disk.platter().rows().collect();
+        let platter = self.hosts[number].disk.platter();
+        let here: Vec<ContentHash> = platter.rows().chain(platter.coded_blocks()).collect();
+        drop(platter);
         if !here.is_empty() {
             let hash = here[self.rng.random_range(0..here.len())];
             self.rot(number, hash);
@@ -33,6 +35,7 @@ impl World {
         for hash in self.hosts[number].disk.rotten() {
             self.find_rotten(number, hash);
         }
+        self.read_shards(number, |_| true);
     }
 
     /// Checks the bytes of a payload that are about to be read.
