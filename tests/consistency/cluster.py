@@ -1,6 +1,7 @@
 """Real nodes with default settings, locked by a root key, each on a host of its own."""
 
 import argparse
+import contextlib
 import functools
 import os
 import re
@@ -89,6 +90,22 @@ class Member(harness.Node):
     def placement(self):
         return self.ask("GET", "/-/placement")
 
+    def health(self):
+        """The result of a count of the files that begins now."""
+        self.ask("GET", "/-/health?fresh")
+        ended = lambda health: health["files"] and not health["counting"] and health
+        return wait_until("the count has ended", lambda: ended(self.ask("GET", "/-/health")))
+
+    def pieces(self):
+        """What its payload files hold: the hash of a block, with `(k, m, index)` for a shard and `None` for a whole copy."""
+        found = set()
+        for path in self.data.glob("payloads/*/" + "?" * 64):
+            with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
+                file.seek(-51, os.SEEK_END)
+                label = file.read()
+                found.add((label[:32].hex(), tuple(label[40:43])) if label.endswith(b"gcshard1") else (path.name, None))
+        return found
+
     def received_bytes(self):
         """All bytes that the node's host has received from the network."""
         return int(re.search(r"eth0: *(\d+)", Path(f"/proc/{self.process.pid}/net/dev").read_text())[1])
@@ -153,6 +170,40 @@ class Cluster:
             status["epoch"] and set(status["epoch"]["voters"]) == ids and status["live_members"] == len(ids)
             for status in statuses
         )
+
+    def add_node(self, host, *flags):
+        node = Member(len(self.nodes), host, self.nodes[0].binary, self.folder)
+        self.nodes.append(node)
+        node.environment |= self.nodes[0].settings_for(node)
+        node.start(*flags)
+        wait_until("the new node has found the network", node.has_network)
+        return node
+
+    def set_code(self, code):
+        self.nodes[0].output("data", "settings", "copies=3", f"code={code}")
+        wait_until("the setting has spread", lambda: all((node.placement()["code"] or "off") == code for node in self.running()))
+
+    def await_repair(self, seconds=DEADLINE):
+        """Waits until every file has the copies or shards that the settings ask for, and no others."""
+
+        def is_done():
+            health = self.running()[0].health()
+            is_safe = sum(health["files"].values()) == health["files"]["replicated"] and not health["storage"]["converting_bytes"]
+            return is_safe and all(node.has_repaired() for node in self.running())
+
+        wait_until("all pieces are in place", is_done, seconds=seconds, pause=0.5)
+
+    def empty_caches(self):
+        """Removes the whole copies of all blocks that have shards. Call it after `await_repair`."""
+        coded = {block for node in self.nodes for block, shard in node.pieces() if shard}
+        for node in self.running():
+            if files := [file for file in node.data.glob("payloads/*/*") if file.stem in coded]:
+                node.stop(signal.SIGTERM)
+                for file in files:
+                    file.unlink()
+                node.start()
+                wait_until("the node is back", self.is_whole)
+        wait_until("all nodes are ready", lambda: all(node.client().send("GET", "/readyz?strong").status == 200 for node in self.nodes))
 
     def coordinator(self):
         """A running node that considers itself the coordinator, or `None`."""
