@@ -9,7 +9,6 @@ a failed request ends the run.
 import itertools
 import random
 import signal
-import subprocess
 from collections import defaultdict
 from contextlib import contextmanager
 from statistics import median
@@ -19,7 +18,8 @@ from cluster import argument_parser, program, wait_until
 from harness import now
 from load import GIB, KIB, MIB, PART, Load, tcp_seconds
 from network import Network
-from products import Baseline, Garage, GarageForReads, Minio, Nodes
+from products import Baseline, CodedNodes, Garage, GarageForReads, Minio, Nodes, du
+from samples import samples
 
 # Seconds for a round trip between two distant servers.
 DISTANCE = 0.05
@@ -87,7 +87,7 @@ def repair(turn):
             cluster.await_copies(count)
             (host,) = turn.network.add_hosts(1)
             turn.separate([*cluster.hosts, host])
-            began, newcomer, seen = now(), cluster.add_node(host), {}
+            began, newcomer, seen = now(), cluster.cluster.add_node(host), {}
 
             def has_its_share():
                 seen.setdefault(newcomer.placement()["kept"], now())
@@ -216,11 +216,72 @@ def disk(turn):
         sizes = [draw() for _ in range(32_768)]
         sizes = sizes[: sum(total <= 256 * MIB for total in itertools.accumulate(sizes))]
         with turn.cluster(1, copies=1) as cluster:
-            used = lambda: int(subprocess.check_output(["du", "-sB1", cluster.nodes[0].data]).split()[0])
+            used = lambda: du(cluster.nodes[0].data)
             empty = used()
             Load(cluster).run(Load.put, {f"files/{number}": size for number, size in enumerate(sizes)})
             cluster.nodes[0].stop(signal.SIGTERM)
             yield f"bytes of disk for a byte of files of {name}", (used() - empty) / sum(sizes)
+
+
+@scenario(CodedNodes, Minio, Nodes)
+def coded(turn):
+    """six servers that may lose two; random files of 1 to 500 MiB, which one client reads"""
+    sizes = {f"random/{number}": mib * MIB + number for number, mib in enumerate([1, 2, 3, 5] * 4 + [10, 20, 50, 100, 200, 500])}
+    total = sum(sizes.values())
+    with turn.cluster(6, copies=3) as cluster:
+        empty, reader = cluster.disk_bytes(), Load(cluster, server=1)
+        yield "uploads, MB/s", total / sum(Load(cluster).run(Load.put_unique, *file) for file in sizes.items()) / 1e6
+        yield "bytes of disk for a byte", (cluster.disk_bytes() - empty) / total
+        yield "the folders of the empty servers, MB", empty / 1e6
+        cluster.empty_caches()
+        cluster.await_object("random/0")
+        yield "the first read, MB/s", total / reader.run(Load.get_unique, sizes) / 1e6
+        yield "the second read, MB/s", total / reader.run(Load.get_unique, sizes) / 1e6
+        cluster.empty_caches()
+        for server in 4, 5:
+            cluster.kill(server)
+        cluster.await_object("random/0", servers=4)
+        yield "the first read with two servers down, MB/s", total / Load(cluster, server=2).run(Load.get_unique, sizes) / 1e6
+
+
+@scenario(CodedNodes)
+def coded_ranges(turn):
+    """six nodes with empty caches; ranges of 64 KiB, of which every other one lies in two stripes"""
+    with turn.cluster(6, copies=3) as cluster:
+        Load(cluster).run(Load.put_in_parts, "large", 10 * PART)
+        cluster.await_repair()
+        cluster.empty_caches()
+        received, moved = lambda: sum(node.received_bytes() for node in cluster.nodes), []
+        for part in range(10):
+            start, before = part * PART + MIB - part % 2 * KIB, received()
+            Load(cluster, server=1).run(Load.get_ranges, "large", [range(start, start + 64 * KIB)])
+            moved.append(received() - before)
+        yield "the most that all nodes receive for one range, KiB", max(moved) / KIB
+
+
+@scenario(Nodes, GarageForReads, CodedNodes)
+def compressed(turn):
+    """three servers with three copies, or six with a code; the files of samples.py, which one client reads"""
+    with turn.cluster(6 if turn.product is CodedNodes else 3, copies=3) as cluster:
+        for path in samples():
+            before, size = cluster.disk_bytes(), path.stat().st_size
+            Load(cluster).run(Load.put_file, path)
+            cluster.await_repair()
+            cluster.await_object(path.name)
+            yield f"reads of {path.name}, MB/s", size / median(Load(cluster, server).run(Load.get_file, path) for server in range(3)) / 1e6
+            yield f"bytes of disk for a byte of {path.name}", (cluster.disk_bytes() - before) / size
+
+
+@scenario(Nodes)
+def incompressible(turn):
+    """one node; random files, in turns with and without the attempt to compress them"""
+    with turn.cluster(1, copies=1) as cluster:
+        for name, count, size in ("300KiB", 200, 300 * KIB), ("10MiB", 12, 10 * MIB):
+            seconds = defaultdict(list)
+            for number, setting in enumerate(["true", "false", "false", "true"] * 3):
+                cluster.nodes[0].output("bucket", "set", BUCKET, "--compression", setting)
+                seconds[setting].append(Load(cluster).run(Load.put, files(f"{name}-{number}", count, size), 4))
+            yield f"the upload rate of {name} with the attempt, as a share", median(seconds["false"]) / median(seconds["true"])
 
 
 @scenario(Nodes)

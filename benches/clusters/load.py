@@ -83,6 +83,30 @@ class Load:
         """Returns the seconds for the parts, and for the completion."""
         return self._put_parts(key, {number: content(number, PART) for number in range(1, size // PART + 1)})
 
+    def put_unique(self, key, size):
+        """Uploads an object in parts that no other object has. Returns the seconds."""
+        return sum(self._put_parts(key, dict(enumerate(unique_parts(key, size), 1))))
+
+    def get_unique(self, sizes):
+        """Reads what `put_unique` has uploaded, one object after the other. Returns the seconds."""
+        return sum(self._get_chunks(key, unique_parts(key, size)) for key, size in sizes.items())
+
+    def put_file(self, path):
+        self._put_parts(path.name, dict(enumerate(parts_of(path), 1)))
+
+    def get_file(self, path):
+        """Returns the seconds."""
+        return self._get_chunks(path.name, parts_of(path))
+
+    def _get_chunks(self, key, chunks):
+        def get(client, key):
+            status, _, response = client.s3("GET", key, streams=True)
+            for number, chunk in enumerate(chunks, 1):
+                read = response.read(len(chunk))
+                expect(read == bytes(chunk), f"part {number} of {key} at {self.authority}: status {status}, and {len(read)} other bytes")
+
+        return self._timed([key], get)[0]
+
     def put_in_random_parts(self, key, size):
         """Returns the seconds for the completion."""
         parts = []
@@ -126,19 +150,22 @@ class Load:
 
     def get_parts(self, key, size):
         """Reads all that `put_in_parts` has uploaded, in one request. Returns the seconds."""
-
-        def get(client, key):
-            response = client.s3("GET", key, streams=True).body
-            for number in range(1, size // PART + 1):
-                expect(response.read(PART) == content(number, PART).tobytes(), f"part {number} has other bytes")
-
-        return self._timed([key], get)[0]
+        return self._get_chunks(key, [content(number, PART) for number in range(1, size // PART + 1)])
 
     def miss(self, folder, count):
         """Asks the native API for keys and GUIDs that do not exist. Returns the seconds of each request."""
         headers = {"authorization": "Bearer {}:{}".format(*self.key)}
         ask = lambda client, path: expect(client.send("GET", path, headers=headers).status == 404, f"{path} exists")
         return self._timed([f"{folder}/{uuid.uuid4()}" for _ in range(count)], ask)
+
+
+def unique_parts(key, size):
+    return [content(f"{key} {start}", min(PART, size - start)) for start in range(0, size, PART)]
+
+
+def parts_of(path):
+    with open(path, "rb") as file:
+        return list(iter(lambda: file.read(PART), b""))
 
 
 def small(key, size):

@@ -7,10 +7,14 @@ import tempfile
 from pathlib import Path
 
 from client import BUCKET, KEY, SECRET, Client
-from cluster import Cluster, Member, wait_until
+from cluster import Cluster, wait_until
 
 # Garage demands this form. The key opens only data that is removed after the turn.
 PEER_KEY = "GK" + "1" * 24, "2" * 64
+
+
+def du(*folders):
+    return int(subprocess.run(["du", "-scB1", *folders], capture_output=True).stdout.split()[-2])
 
 
 class Product:
@@ -45,6 +49,24 @@ class Product:
 
     def await_bytes(self, size):
         """The same for objects of so many bytes in all."""
+
+    def await_object(self, key, servers=None):
+        """Waits until the first so many servers can read an object. Those of new peers sometimes fail for a while."""
+        serves = lambda authority: self.client(authority).s3("GET", key, headers={"range": "bytes=-1"}).status == 206
+        wait_until(f"{self.name} serves {key}", lambda: all(map(serves, self.authorities[:servers])))
+
+    def await_repair(self):
+        """Waits until all objects have their copies or shards."""
+
+    def disk_bytes(self):
+        """What the folders of all servers take, with all metadata."""
+        return du(*(self.folder / host.name for host in self.hosts))
+
+    def empty_caches(self):
+        """The next read of an erasure-coded object needs its shards."""
+
+    def kill(self, server):
+        self.processes[server].kill()
 
 
 class Garage(Product):
@@ -98,13 +120,15 @@ class GarageForReads(Garage):
 
 class Minio(Product):
     name = "MinIO"
-    promise = "4 servers with 2 data and 2 parity shards; at least 3 disks have synced theirs"
+    promise = "2 parity shards; at least 3 of 4 servers, or 4 of 6, have synced their shard"
 
     def start(self):
         self.authorities = [f"{host.address}:9000" for host in self.hosts]
         drives = [f"http://{authority}{self.folder}/{host.name}" for host, authority in zip(self.hosts, self.authorities)]
         # MinIO refuses drives on the system's disk unless it runs in CI.
         variables = {"MINIO_ROOT_USER": self.key[0], "MINIO_ROOT_PASSWORD": self.key[1], "MINIO_BROWSER": "off", "CI": "true"}
+        if len(drives) > 1:
+            variables["MINIO_STORAGE_CLASS_STANDARD"] = "EC:2"
         for host in self.hosts:
             self.spawn(host, "minio", "server", "--quiet", *(drives if len(drives) > 1 else [self.folder / host.name]), **variables)
         wait_until("MinIO runs", lambda: self.client(self.authorities[0]).s3("PUT").status in (200, 409))
@@ -132,13 +156,16 @@ class Nodes(Product):
         self.cluster.__exit__(*error)
         super().__exit__(*error)
 
-    def add_node(self, host):
-        node = Member(len(self.nodes), host, self.binary(), self.cluster.folder)
-        self.nodes.append(node)
-        node.environment |= self.nodes[0].settings_for(node)
-        node.start()
-        wait_until("the new node has found the network", node.has_network)
-        return node
+    def await_repair(self):
+        self.cluster.await_repair()
+
+    def disk_bytes(self):
+        """Without the cache, which makes way for files."""
+        self.await_repair()
+        return du(*(node.data for node in self.nodes)) - sum(node.placement()["cached_bytes"] for node in self.nodes)
+
+    def kill(self, server):
+        self.nodes[server].stop()
 
     def await_copies(self, count):
         kept = lambda: sum(node.placement()["kept"] for node in self.cluster.running())
@@ -147,6 +174,17 @@ class Nodes(Product):
     def await_bytes(self, size):
         kept = lambda: sum(node.placement()["kept_bytes"] for node in self.cluster.running())
         wait_until("all copies are kept", lambda: kept() >= size * self.copies)
+
+
+class CodedNodes(Nodes):
+    name = "Gossip CDN with 4+2"
+
+    def start(self):
+        super().start()
+        self.cluster.set_code("4+2")
+
+    def empty_caches(self):
+        self.cluster.empty_caches()
 
 
 class Baseline(Nodes):
