@@ -19,6 +19,11 @@ pub(crate) fn await_pieces(nodes: &[Node], shards: u64, copies: u64) {
     eventually(&format!("there are {shards} shards and {copies} copies"), || total("shards") == shards && total("kept") == shards + copies);
 }
 
+fn await_live(node: &Node, count: usize) {
+    let live = || node.placement("nodes").as_array().unwrap().iter().filter(|node| node["live"] == true).count();
+    eventually(&format!("{count} nodes are live"), || live() == count);
+}
+
 fn computed(node: &Node) -> u64 {
     node.status()["transfers"]["shards_computed"].as_u64().unwrap()
 }
@@ -103,9 +108,11 @@ fn a_file_is_read_without_one_node_and_listed_as_lost_without_two() {
     let reader = &network.nodes[1];
     assert!(reader.get_with("/app/file?stale", &[("Range", "bytes=131000-132999")]).body == bytes[131_000..133_000]);
     assert!(reader.get("/app/file?stale").body == bytes);
+    // A node that loses all its peers at once doubts its own health, and may suspect them for over a minute.
+    await_live(&network.nodes[0], 2);
     network.nodes.pop();
     let last = &network.nodes[0];
-    eventually("it is alone", || last.placement("nodes").as_array().unwrap().iter().filter(|node| node["live"] == true).count() == 1);
+    await_live(last, 1);
     last.get("/app/file?stale").problem(503);
     assert!(cli::run(cli::at(last), &["doctor"]).expect(1).text().contains("too few for code=2+1"));
     assert_eq!(listed(last, "--lost"), BTreeSet::from(["/app/file".to_owned()]));
