@@ -15,7 +15,7 @@ use crate::{Blocks, Error};
 pub struct FileCopies {
     /// Their number. Shards count as the copies that would survive as many losses. Cache does not count.
     pub copies: usize,
-    /// Whether one of its blocks has none, and is not even in this node's cache.
+    /// Whether one of its blocks has none, and is not even in a cache.
     pub is_gone: bool,
     /// Whether one of its blocks has fewer than it should.
     pub is_short: bool,
@@ -57,11 +57,11 @@ impl Blocks {
         let mut files = Vec::new();
         for blocks in blocks {
             let mut file = FileCopies { copies: usize::MAX, is_gone: false, is_short: false, converting_bytes: 0 };
-            for (block, Redundancy { copies, wanted, is_converting }) in blocks.iter().zip(&mut counted) {
+            for (block, Redundancy { copies, wanted, is_cached, is_converting }) in blocks.iter().zip(&mut counted) {
                 file.is_short |= copies < wanted;
                 file.converting_bytes += if is_converting && copies > 0 { block.size } else { 0 };
                 file.copies = file.copies.min(copies);
-                file.is_gone |= copies == 0 && !self.store.holds(block.hash)?;
+                file.is_gone |= copies == 0 && !is_cached && !self.store.holds(block.hash)?;
             }
             files.push(file);
         }

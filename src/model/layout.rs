@@ -218,6 +218,8 @@ pub struct Redundancy {
     pub copies: usize,
     /// How many it should have by the settings, or the number of members if that is less.
     pub wanted: usize,
+    /// Whether another trusted node has it in its cache. That is no copy, but a client can still read it.
+    pub is_cached: bool,
     /// Whether it still has pieces of another kind than the code in the settings asks for.
     pub is_converting: bool,
 }

@@ -101,6 +101,9 @@ impl Placement {
             for piece in records.pieces(hash)? {
                 answer.insert(hash, piece);
             }
+            if !answer.hashes.contains(&hash) && records.holds(hash)? {
+                answer.cached.insert(hash);
+            }
         }
         Ok(answer)
     }
@@ -126,6 +129,7 @@ impl Placement {
             payloads.push(Redundancy {
                 copies: holdings.copies(),
                 wanted: code.map_or(whole_copies, |code| code.parity() + 1).min(nodes),
+                is_cached: count.answers.iter().any(|(id, keeps)| keeps.cached.contains(&payload.hash) && cx.members.trusts(*id)),
                 is_converting: holdings.0.iter().any(|(_, piece)| piece.shard().map(Shard::code) != code),
             });
         }

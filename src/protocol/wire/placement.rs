@@ -25,6 +25,9 @@ pub struct Keeps {
     /// In an answer, the shards that the sender keeps of the payloads in the request.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shards: BTreeMap<ContentHash, BTreeSet<Shard>>,
+    /// In an answer, the payloads of the request that the sender has only in its cache.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub cached: BTreeSet<ContentHash>,
 }
 
 impl Keeps {
@@ -55,7 +58,7 @@ pub struct HandoffRequest {
 
 impl Rules for Keeps {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        at_most(self.hashes.len().max(self.shards.len()), MAX_COUNTED)?;
+        at_most(self.hashes.len().max(self.shards.len()).max(self.cached.len()), MAX_COUNTED)?;
         self.shards.values().try_for_each(|shards| at_most(shards.len(), MAX_REPORTED_SHARDS))
     }
 }

@@ -73,6 +73,22 @@ fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_after
 }
 
 #[test]
+fn a_file_in_the_cache_of_another_node_is_at_risk_and_not_lost() {
+    let mut network = Network::placed(1, &[SPACE; 3]);
+    // The node of an upload keeps in its cache what it has handed off.
+    for n in 0..40 {
+        assert_eq!(network.nodes[1].put(&format!("/app/{n}"), &noise(100_000, 2 * n + 1)).status, 201);
+    }
+    eventually("each payload is at its keeper only", || network.total("kept") == 40 && network.total("open") == 0);
+    let gone = network.nodes.remove(2).id().to_owned();
+    let node = &network.nodes[0];
+    eventually("it is dead", || is_dead(node, &gone));
+    assert_eq!(listed(node, "--lost"), BTreeSet::new());
+    let at_risk = listed(node, "--at-risk");
+    assert!(!at_risk.is_empty() && at_risk.iter().all(|path| node.get(path).status == 200));
+}
+
+#[test]
 fn a_dead_node_puts_every_file_at_risk_where_all_nodes_keep_everything() {
     let mut network = Network::of(2);
     // More files than one page of the check, and one of them deleted.
