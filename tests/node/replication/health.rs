@@ -79,7 +79,7 @@ fn a_file_in_the_cache_of_another_node_is_at_risk_and_not_lost() {
     for n in 0..40 {
         assert_eq!(network.nodes[1].put(&format!("/app/{n}"), &noise(100_000, 2 * n + 1)).status, 201);
     }
-    eventually("each payload is at its keeper only", || network.total("kept") == 40 && network.total("open") == 0);
+    eventually("some payloads are only kept by the last node", || network.nodes[2].placement("kept") != 0 && network.total("kept") == 40);
     let gone = network.nodes.remove(2).id().to_owned();
     let node = &network.nodes[0];
     eventually("it is dead", || is_dead(node, &gone));

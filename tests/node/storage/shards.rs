@@ -24,6 +24,11 @@ fn await_live(node: &Node, count: usize) {
     eventually(&format!("{count} nodes are live"), || live() == count);
 }
 
+fn payload_names(node: &Node) -> impl Iterator<Item = gossip_cdn_protocol::ContentHash> {
+    let entries = walkdir::WalkDir::new(node.data.join("payloads")).into_iter().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
 fn computed(node: &Node) -> u64 {
     node.status()["transfers"]["shards_computed"].as_u64().unwrap()
 }
@@ -153,6 +158,11 @@ fn a_drained_node_passes_its_shard_on_and_that_of_a_lost_node_is_rebuilt() {
     network.nodes.pop();
     run(&network.nodes[2], &["drain", "--undo"]);
     run(&network.nodes[2], &["settings", "away=1s"]);
+    // Until the lost node is given up, the returning one may take the place of a live keeper, and copy its shard.
+    eventually("the lost shard is rebuilt", || {
+        let files = Vec::from_iter(network.nodes.iter().flat_map(payload_names));
+        files.len() == 3 && BTreeSet::from_iter(files).len() == 3
+    });
     await_pieces(&network.nodes, 3, 0);
     network.nodes.remove(0);
     assert!(network.nodes[1].get("/app/file?stale").body == bytes);
