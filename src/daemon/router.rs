@@ -50,6 +50,10 @@ pub(super) async fn route(
     if let Some(name) = site {
         return Box::pin(serve_visitor(request, &name, &sites, &worker, &https)).await;
     }
+    if let Some(asked) = s3::MinioRequest::of(request.request()) {
+        let answer = Box::pin(asked.answer(request.request())).await;
+        return Ok(request.into_response(answer));
+    }
     if let Err(problem) = check_api_host(request.request(), &guards) {
         return Ok(request.error_response(problem));
     }

@@ -203,9 +203,7 @@ impl BucketChange {
                 return invalid("The bucket's site has origins or rules, which would be lost. Remove it with `gossip-cdn site rm` first.");
             }
         }
-        if self.public == Some(false)
-            && config.policy_in_force().read.iter().any(|open| open.starts_with(&self.prefix) || self.prefix.starts_with(open))
-        {
+        if self.public == Some(false) && config.policy_in_force().touches(&self.prefix) {
             return invalid("The bucket's policy makes this prefix public. Change the policy, or make the whole bucket private.");
         }
         config.allows_public_uploads = self.public_uploads.unwrap_or(config.allows_public_uploads);

@@ -14,6 +14,7 @@ pub mod access;
 mod config;
 pub mod cors;
 pub mod lifecycle;
+pub mod policy;
 pub mod site;
 
 use serde::{Deserialize, Serialize};
@@ -24,8 +25,10 @@ use crate::record::Record;
 use crate::record::json::{self, is_default};
 use crate::time::WallTime;
 
-/// The largest [`BucketConfig`], in bytes of JSON. Most requests read the settings of their bucket.
+/// The largest [`BucketConfig`], in bytes of JSON, without its lifecycle rules. Most requests read these settings.
 pub const MAX_CONFIG: usize = 8 << 10;
+/// The largest list of lifecycle rules, in bytes of JSON. It has room for S3's 1,000 rules.
+pub const MAX_LIFECYCLE: usize = 256 << 10;
 
 /// Distinguishes a bucket from earlier and later ones of the same name. Its creator draws it at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -86,7 +89,8 @@ impl BucketSettings {
     pub fn validate(&self) -> Result<(), ObjectError> {
         check_place(&self.name, "")?;
         let has_control = |prefix: &String| prefix.contains(|letter: char| letter.is_ascii_control() && letter != '\t');
-        if json::size(&self.config) > MAX_CONFIG {
+        let rules = json::size(&self.config.lifecycle);
+        if rules > MAX_LIFECYCLE || json::size(&self.config) > MAX_CONFIG + rules {
             Err(ObjectError::SettingsTooLarge)
         } else if self.config.public.iter().any(has_control) {
             Err(ObjectError::Key)

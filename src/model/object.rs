@@ -25,8 +25,8 @@ use self::checksum::{Checksum, Digest};
 use self::lock::Retention;
 use self::parts::{MAX_PARTS_BYTES, Part, Parts};
 use crate::blocks::upload::UploadId;
-use crate::bucket::MAX_CONFIG;
 use crate::bucket::site::RELEASE_PREFIX;
+use crate::bucket::{MAX_CONFIG, MAX_LIFECYCLE};
 use crate::ids::BlobId;
 use crate::owner::OwnerId;
 use crate::record::json::is_default;
@@ -130,7 +130,7 @@ pub enum ObjectError {
     #[error("the entity tag, the checksum, the parts or the version id of the object are malformed")]
     Inconsistent,
     /// Beyond [`MAX_CONFIG`].
-    #[error("the settings of a bucket, with its rules and its policy, must fit into {MAX_CONFIG} bytes")]
+    #[error("the settings of a bucket, with its policy, must fit into {MAX_CONFIG} bytes, and its lifecycle rules into {MAX_LIFECYCLE}")]
     SettingsTooLarge,
     /// The GUID and the key do not belong together.
     #[error("this GUID identifies an object in a bucket; write to the object by its bucket and key instead")]

@@ -34,6 +34,7 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
+use super::checksums::fields;
 use super::errors::{ApiError, api_error, refusal};
 use super::{Api, Call, conditions, declared, forward, parameters, validation, xml};
 
@@ -147,6 +148,10 @@ impl Call {
         if let Some(id) = self.parameter("uploadId").filter(|_| FORWARDED.contains(&operation)) {
             let completes = asked.s3_path().as_object().filter(|_| operation == "CompleteMultipartUpload");
             Box::pin(forward::pass_on(self, id, completes)).await?;
+            if let Some(xml) = completes.and(self.xml.get()).and_then(|xml| fields::incoming_xml(xml)) {
+                self.unparsed_parts.set(Some(xml));
+                return Err(api_error!(NotImplemented, "The bridge completes this upload, and replaces this error."));
+            }
         }
         Ok(())
     }

@@ -29,12 +29,12 @@ use send_wrapper::SendWrapper;
 
 use self::frames::Reframer;
 use super::access::sigv2;
-use super::checksums::NO_MEMORY;
+use super::checksums::{NO_MEMORY, fields};
 use super::errors::{ApiError, api_error, code_in};
 use super::headers::finish;
 use super::write::form;
 use super::xml::MAX_XML;
-use super::{Api, Call, caching, marks, validation};
+use super::{Api, Call, caching, completion, marks, validation};
 
 /// Most bytes that `s3s` may hold until it has checked their signature. Clients sign frames of 64 KiB to 1 MiB.
 const MAX_BUFFERED: usize = 16 << 20;
@@ -56,6 +56,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         parameters: marks::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
         body: Body::new(request.request(), payload, service.settings.client_timeout),
         xml: OnceCell::new(),
+        unparsed_parts: Cell::new(None),
         service,
         guards,
         bucket_name: OnceCell::new(),
@@ -142,6 +143,9 @@ async fn ask_s3s(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
     service.set_host(api);
     service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
     let answer = service.build().call(incoming(call, &target)?).await;
+    if let Some(xml) = call.unparsed_parts.take() {
+        return Box::pin(completion::complete_from_xml(call, &xml)).await;
+    }
     answer.map_err(|error| Error::internal(format_args!("{error:?}")).into())
 }
 
@@ -191,7 +195,7 @@ fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
     let length = head.headers.remove("content-length").and_then(|length| length.to_str().ok()?.parse().ok());
     let mut answer = HttpResponse::build(status);
     for (name, value) in &head.headers {
-        answer.append_header((name.as_str(), value.as_bytes()));
+        answer.append_header(fields::outgoing_header(name.as_str(), value.as_bytes()));
     }
     finish(call, &mut answer, head.headers.get("content-type").and_then(|value| value.to_str().ok()).unwrap_or_default());
     match length {
@@ -204,8 +208,9 @@ fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
     }
 }
 
-/// Fixes two details of the XML that `s3s` writes.
+/// Fixes some details of the XML that `s3s` writes.
 fn amended(call: &Call, xml: Bytes) -> Bytes {
+    let xml = fields::outgoing_xml(&xml).map_or(xml, Bytes::from);
     if call.parameter("attributes").is_some() {
         // In this one answer S3 writes the entity tag without quotation marks.
         return String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>").into();

@@ -2,6 +2,9 @@
 //!
 //! At most one checksum is stored with an object or a part.
 
+pub(crate) mod fields;
+mod hashers;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -11,9 +14,9 @@ use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, Checksum
 use gossip_cdn_server::pool::Permit;
 use gossip_cdn_service::Error;
 use s3s::StdError;
-use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Md5};
 
+pub(crate) use self::hashers::Checksummer;
 use super::Call;
 use super::errors::{ApiError, api_error};
 
@@ -30,23 +33,18 @@ pub(super) const NO_MEMORY: &str = "this client has used up its share of the mem
 /// Makes a value of `s3s` with an `Option<&Checksum>`. Its types have a field for each algorithm.
 macro_rules! with_checksum {
     ($checksum:expr, $name:ident { $($fields:tt)* }) => {{
-        let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] = $crate::checksums::by_algorithm($checksum);
+        let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] = $crate::checksums::fields::of($checksum);
         s3s::dto::$name { checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256, $($fields)* }
     }};
 }
 pub(crate) use with_checksum;
 
-/// The text of a checksum at the place of its algorithm in [`Algorithm::ALL`].
-pub(super) fn by_algorithm(checksum: Option<&Checksum>) -> [Option<String>; 5] {
-    Algorithm::ALL.map(|algorithm| checksum.filter(|checksum| checksum.algorithm == algorithm).map(Checksum::to_string))
-}
-
 /// The type of a multipart upload's checksum: the requested one if S3 supports it, or else the default.
 pub(super) fn multipart_kind(algorithm: Algorithm, requested: Option<&str>) -> Result<ChecksumType, ApiError> {
-    let supported: &[ChecksumType] = match algorithm {
-        Algorithm::Crc32 | Algorithm::Crc32c => &[ChecksumType::Composite, ChecksumType::FullObject],
-        Algorithm::Crc64 => &[ChecksumType::FullObject],
-        Algorithm::Sha1 | Algorithm::Sha256 => &[ChecksumType::Composite],
+    let supported: &[ChecksumType] = match crc_of(algorithm) {
+        Some(CrcAlgorithm::Crc64Nvme) => &[ChecksumType::FullObject],
+        Some(_) => &[ChecksumType::Composite, ChecksumType::FullObject],
+        None => &[ChecksumType::Composite],
     };
     let kind = supported.iter().copied().find(|kind| requested.is_none_or(|requested| requested.eq_ignore_ascii_case(kind.name())));
     kind.ok_or_else(|| {
@@ -55,14 +53,19 @@ pub(super) fn multipart_kind(algorithm: Algorithm, requested: Option<&str>) -> R
     })
 }
 
+fn crc_of(algorithm: Algorithm) -> Option<CrcAlgorithm> {
+    match algorithm {
+        Algorithm::Crc32 => Some(CrcAlgorithm::Crc32IsoHdlc),
+        Algorithm::Crc32c => Some(CrcAlgorithm::Crc32Iscsi),
+        Algorithm::Crc64 => Some(CrcAlgorithm::Crc64Nvme),
+        Algorithm::Sha1 | Algorithm::Sha256 | Algorithm::Sha512 | Algorithm::Md5 => None,
+        Algorithm::XxHash64 | Algorithm::XxHash3 | Algorithm::XxHash128 => None,
+    }
+}
+
 /// The checksum of several parts together, from the digest and the length of each. `None` unless it is a CRC.
 pub(super) fn combine(algorithm: Algorithm, parts: &[(Digest, u64)]) -> Option<Checksum> {
-    let crc = match algorithm {
-        Algorithm::Crc32 => CrcAlgorithm::Crc32IsoHdlc,
-        Algorithm::Crc32c => CrcAlgorithm::Crc32Iscsi,
-        Algorithm::Crc64 => CrcAlgorithm::Crc64Nvme,
-        Algorithm::Sha1 | Algorithm::Sha256 => return None,
-    };
+    let crc = crc_of(algorithm)?;
     let number = |digest: &Digest| digest.0.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
     let sum = parts.iter().fold(0, |before, (digest, length)| crc_fast::checksum_combine(crc, before, number(digest), *length));
     Some(Checksum::new(algorithm, Digest(sum.to_be_bytes()[8 - algorithm.digest_size()..].to_vec())))
@@ -87,7 +90,9 @@ pub(super) fn requested_algorithm(call: &Call) -> Result<Option<Algorithm>, ApiE
 fn algorithm_named(name: &str) -> Result<Algorithm, ApiError> {
     let name = name.to_ascii_lowercase();
     let known = Algorithm::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
-    known.ok_or_else(|| api_error!(InvalidRequest, "Unsupported checksum algorithm. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."))
+    known.ok_or_else(|| {
+        api_error!(InvalidRequest, "Unsupported checksum algorithm. Use one of {}.", Algorithm::ALL.map(Algorithm::name).join(", "))
+    })
 }
 
 /// A header about checksums, which may be in the query of a presigned URL.
@@ -115,36 +120,6 @@ pub(super) fn check_checksum(call: &Call, checksum: Option<&Checksum>) -> Result
         return Err(bad_digest(name));
     }
     Ok(())
-}
-
-/// Computes one checksum, or none.
-pub(super) struct Checksummer(Option<(Algorithm, Box<ChecksumHasher>)>);
-
-impl Checksummer {
-    pub(super) fn new(algorithm: Option<Algorithm>) -> Self {
-        let hasher = |algorithm| ChecksumHasher {
-            crc32: (algorithm == Algorithm::Crc32).then(Default::default),
-            crc32c: (algorithm == Algorithm::Crc32c).then(Default::default),
-            crc64nvme: (algorithm == Algorithm::Crc64).then(Default::default),
-            sha1: (algorithm == Algorithm::Sha1).then(Default::default),
-            sha256: (algorithm == Algorithm::Sha256).then(Default::default),
-        };
-        Self(algorithm.map(|algorithm| (algorithm, Box::new(hasher(algorithm)))))
-    }
-
-    pub(super) fn update(&mut self, bytes: &[u8]) {
-        if let Some((_, hasher)) = &mut self.0 {
-            hasher.update(bytes);
-        }
-    }
-
-    /// The checksum, if there is an algorithm.
-    pub(super) fn finish(self) -> Option<Checksum> {
-        let (algorithm, hasher) = self.0?;
-        let sums = hasher.finalize();
-        let sum = sums.checksum_crc32.or(sums.checksum_crc32c).or(sums.checksum_crc64nvme).or(sums.checksum_sha1).or(sums.checksum_sha256);
-        Some(Checksum::new(algorithm, sum?.parse().ok()?))
-    }
 }
 
 /// An MD5 as entity tags have it.

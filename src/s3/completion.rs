@@ -8,10 +8,11 @@ use gossip_cdn_protocol::model::object::parts::Parts;
 use gossip_cdn_service::multipart::{Completed, Completion, NamedUpload, Progress, StoredPart};
 use gossip_cdn_service::{Error, Service};
 use s3s::crypto::{Checksum as _, Md5};
+use s3s::xml::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 use s3s::{S3Response, dto};
 use tokio::task::spawn_blocking;
 
-use super::checksums::{Checksummer, KIND, by_algorithm, combine, hex, requested, requested_algorithm, with_checksum};
+use super::checksums::{Checksummer, KIND, combine, fields, hex, requested, requested_algorithm, with_checksum};
 use super::conditions::{condition, unwritten, write_options};
 use super::errors::{ApiError, api_error};
 use super::read::tag_of;
@@ -43,6 +44,24 @@ pub(super) async fn complete_multipart_upload(
         checksum,
         CompleteMultipartUploadOutput { bucket, key, location, e_tag, checksum_type, ..Default::default() }
     )))
+}
+
+/// The same for a request that `s3s` has authenticated, but cannot parse. `xml` is from [`fields::incoming_xml`].
+pub(super) async fn complete_from_xml(call: &Call, xml: &str) -> Result<s3s::HttpResponse, ApiError> {
+    let parts = dto::CompletedMultipartUpload::deserialize(&mut Deserializer::new(xml.as_bytes()));
+    let size = call.header("x-amz-mp-object-size").map(str::parse).transpose();
+    let input = dto::CompleteMultipartUploadInput {
+        bucket: call.bucket_name.get().cloned().unwrap_or_default(),
+        key: call.key.get().cloned().unwrap_or_default(),
+        upload_id: call.parameter("uploadId").unwrap_or_default().to_owned(),
+        multipart_upload: Some(parts.map_err(|_| api_error!(MalformedXML, "The list of parts is not valid."))?),
+        mpu_object_size: size.map_err(|_| api_error!(InvalidArgument, "x-amz-mp-object-size must be a number."))?,
+        ..Default::default()
+    };
+    let mut body = Vec::new();
+    complete_multipart_upload(call, input).await?.output.serialize(&mut Serializer::new(&mut body)).map_err(Error::internal)?;
+    call.set_header("content-type", "application/xml");
+    Ok(s3s::HttpResponse::new(body.into()))
 }
 
 /// Publishes the object.
@@ -104,7 +123,7 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
 /// Whether a part was uploaded with every checksum that the client lists for it.
 fn has_checksums(part: &StoredPart, named: &dto::CompletedPart) -> bool {
     let listed = [&named.checksum_crc32, &named.checksum_crc32c, &named.checksum_crc64nvme, &named.checksum_sha1, &named.checksum_sha256];
-    let mut pairs = listed.into_iter().zip(by_algorithm(part.digests.checksum.as_ref()));
+    let mut pairs = listed.into_iter().zip(fields::of(part.digests.checksum.as_ref()));
     pairs.all(|(listed, stored)| listed.as_ref().is_none_or(String::is_empty) || *listed == stored)
 }
 

@@ -21,6 +21,7 @@
 //! | `read`, `write`, `copy`, `conditions`, `checksums` | objects |
 //! | `multipart`, `completion` | multipart uploads |
 //! | `forward` | the requests for eventual buckets that run at another node |
+//! | `minio` | MinIO's health checks |
 //! | `errors` | the error codes of S3 |
 
 mod access;
@@ -37,6 +38,7 @@ mod headers;
 mod list;
 mod login;
 mod marks;
+mod minio;
 mod multipart;
 mod parameters;
 mod read;
@@ -73,6 +75,7 @@ pub use self::bridge::serve;
 pub use self::buckets::cors::Cors;
 use self::buckets::{acl, cors, encryption, lifecycle, policy};
 use self::errors::{ApiError, api_error};
+pub use self::minio::MinioRequest;
 pub use self::validation::{is_s3, may_be_forwarded};
 
 /// The region that the node names. Clients may sign for any.
@@ -88,6 +91,8 @@ struct Call {
     body: Body,
     /// The body, if it is XML that has been received and verified.
     xml: OnceCell<Bytes>,
+    /// The list of parts of an admitted completion, if it has checksums that `s3s` cannot parse.
+    unparsed_parts: Cell<Option<String>>,
     service: Data<Service>,
     guards: Data<Guards>,
     /// The bucket that the request names, once it is authorized.

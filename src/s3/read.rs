@@ -76,16 +76,21 @@ async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, Api
 
 async fn find_version(call: &Call, bucket: &str, key: &str, id: ObjectVersionId) -> Result<Found, ApiError> {
     let service = &call.service;
-    if call.bucket(bucket).await?.config.versioning.is_none() && id == ObjectVersionId::Null {
+    let config = call.bucket(bucket).await?.config;
+    if config.versioning.is_none() && id == ObjectVersionId::Null {
         return find_current(call, bucket, key).await;
     }
-    service.authorize_private(&call.principal(), Right::Read, Resource::Object(service.buckets.owner, bucket, key)).map_err(refusal)?;
-    let Some(found) = service.find_version(bucket, key, id)? else {
-        call.set_header("x-amz-delete-marker", true);
-        call.set_header("x-amz-version-id", id);
-        return Err(api_error!(MethodNotAllowed, "This version is a delete marker, which can only be deleted."));
-    };
-    Ok(found)
+    if !config.has_public_versions(key) {
+        service.authorize_private(&call.principal(), Right::Read, Resource::Object(service.buckets.owner, bucket, key)).map_err(refusal)?;
+    }
+    service.find_version(bucket, key, id)?.ok_or_else(|| refuse_marker(call, id))
+}
+
+/// The error for a request that names a delete marker, and does not delete it.
+pub(super) fn refuse_marker(call: &Call, id: ObjectVersionId) -> ApiError {
+    call.set_header("x-amz-delete-marker", true);
+    call.set_header("x-amz-version-id", id);
+    api_error!(MethodNotAllowed, "This version is a delete marker, which can only be deleted.")
 }
 
 /// Checks the access and the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.

@@ -31,7 +31,7 @@ pub(super) fn tags_in(list: Vec<dto::Tag>, most: usize) -> Result<Tags, ApiError
     }
 }
 
-pub(super) fn tag_set(tags: BTreeMap<String, String>) -> Vec<dto::Tag> {
+pub(super) fn tag_set(tags: impl IntoIterator<Item = (String, String)>) -> Vec<dto::Tag> {
     tags.into_iter().map(|(key, value)| dto::Tag { key: Some(key), value: Some(value) }).collect()
 }
 

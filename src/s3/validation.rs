@@ -78,6 +78,9 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     {
         return Err(api_error!(InvalidArgument, "The value of the header {name} is not valid UTF-8."));
     }
+    if call.parameter("events").is_some_and(|name| name.starts_with("s3:")) {
+        return Err(api_error!(NotImplemented, "This node does not stream bucket events, as `mc watch` needs. It sends them to webhooks."));
+    }
     // `s3s` leaves a repeated parameter out of a SigV2 signature, but still uses it to choose the operation.
     let mut seen = BTreeSet::new();
     if let Some((name, _)) = call.parameters.iter().find(|(name, _)| !seen.insert(name.as_str())) {

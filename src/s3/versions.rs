@@ -8,6 +8,7 @@ use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockMode, LockSettings, Period, Retention};
 use gossip_cdn_protocol::{Stamp, WallTime};
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use http1::StatusCode;
@@ -17,7 +18,7 @@ use s3s::{S3Response, dto};
 use super::buckets::encryption;
 use super::conditions::write_options;
 use super::errors::{ApiError, api_error, custom, missing};
-use super::read::{find_object, version_id};
+use super::read::{find_object, refuse_marker, version_id};
 use super::{Answer, Call, seconds, wall_time};
 
 /// The longest default retention, in years, as in S3.
@@ -32,7 +33,13 @@ impl Call {
     /// Changes a field of a version.
     pub(super) async fn annotate<T: Default>(&self, bucket: &Bucket, key: &str, action: Action) -> Answer<T> {
         let options = write_options(self, Condition::default());
-        self.service.edit(&self.principal(), (bucket, key), (action, self.bypasses_governance()), &options).await?;
+        let edited = self.service.edit(&self.principal(), (bucket, key), (action.clone(), self.bypasses_governance()), &options).await;
+        if let (Err(Error::UnknownVersion), Action::Annotate { version: Some(id), .. }) = (&edited, action)
+            && self.service.find_version(&bucket.name, key, id)?.is_none()
+        {
+            return Err(refuse_marker(self, id));
+        }
+        edited?;
         Ok(S3Response::new(T::default()))
     }
 

@@ -11,7 +11,7 @@
 //!    version.
 //! 5. Anybody may read a public blob, and the objects under a public prefix of a bucket. Listing these objects is
 //!    allowed only if the bucket is also listable. A bucket policy can allow the same. An object's own ACL overrides
-//!    both, and earlier versions are never public.
+//!    both. Earlier versions are public only if the policy says so.
 //! 6. Anybody can compute an object's GUID from its bucket and key, so access by GUID needs the same right as access by
 //!    key. If the object is deleted or unknown, its bucket is unknown too, so only a right on all buckets is enough.
 //! 7. A refusal is the same whether or not the resource exists. The private buckets of other owners look as if they did
@@ -203,13 +203,16 @@ impl Service {
     /// Whether the settings of a bucket let everybody read the resource.
     fn is_public(&self, resource: Resource<'_>) -> Result<bool, Error> {
         Ok(match resource {
-            Resource::PartOf(bucket) => !self.config_of(self.buckets.owner, bucket)?.public_prefixes().is_empty(),
+            Resource::PartOf(bucket) => {
+                let config = self.config_of(self.buckets.owner, bucket)?;
+                !config.public_prefixes().is_empty() || config.policy_in_force().touches("")
+            }
             Resource::Object(owner, bucket, key) => {
                 let (config, record) =
                     (self.config_of(owner, bucket)?, self.store.blob(BlobId::of_key(owner, bucket, key))?.unwrap_or_default());
                 // A client that may read an object can ask for any of its concurrent versions.
                 let objects = record.payloads().filter_map(|payload| payload.object());
-                objects.map(|object| is_public(&config, object)).min().unwrap_or_else(|| config.is_public(key))
+                objects.map(|object| is_public(&config, object)).min().unwrap_or_else(|| config.is_public_key(key))
             }
             Resource::Listing(owner, bucket, prefix) => self.config_of(owner, bucket)?.may_all_list(prefix),
             Resource::Node | Resource::Membership | Resource::OwnerKey | Resource::Blob(_) | Resource::Bucket(_) => false,

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use gossip_cdn_platform::clock;
 pub use gossip_cdn_protocol::model::bucket::BucketConfig;
-use gossip_cdn_protocol::model::bucket::{BucketSettings, Incarnation, MAX_CONFIG};
+use gossip_cdn_protocol::model::bucket::{BucketSettings, Incarnation, MAX_CONFIG, MAX_LIFECYCLE};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::ObjectError;
@@ -275,7 +275,10 @@ impl Buckets {
         let settings = BucketSettings { created: Some(bucket.created), ..BucketSettings::new(name, incarnation, config) };
         settings.validate().map_err(|error| {
             let why = if error == ObjectError::SettingsTooLarge {
-                format!("The settings of a bucket, with its rules, its policy and its site, must fit into {MAX_CONFIG} bytes.")
+                format!(
+                    "The settings of a bucket, with its policy and its site, must fit into {MAX_CONFIG} bytes, and its lifecycle \
+                     rules into {MAX_LIFECYCLE}."
+                )
             } else {
                 "A public prefix must not contain a control character.".to_owned()
             };

@@ -1,20 +1,6 @@
-//! The policy and the public access block of a bucket, as in S3.
+//! The public access block of a bucket, as in S3.
 
 use serde::{Deserialize, Serialize};
-
-/// A bucket policy, which lets everybody read or list under some prefixes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Policy {
-    /// The policy as the client sent it.
-    pub text: String,
-    /// The prefixes of the keys that everybody may read.
-    pub read: Vec<String>,
-    /// The prefixes under which everybody may list.
-    pub list: Vec<String>,
-    /// The prefixes with which everybody may list, although not with longer ones.
-    pub list_exactly: Vec<String>,
-}
 
 /// S3's public access block.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -24,7 +10,7 @@ pub struct PublicAccessBlock {
     pub block_acls: bool,
     /// Keeps private what was made public in that way.
     pub ignore_acls: bool,
-    /// Refuses a [`Policy`].
+    /// Refuses a policy.
     pub block_policy: bool,
     /// Suspends the policy that the bucket has.
     pub ignore_policy: bool,

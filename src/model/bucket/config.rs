@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::access::{Policy, PublicAccessBlock};
+use super::access::PublicAccessBlock;
 use super::cors::CorsRules;
 use super::lifecycle::Lifecycle;
+use super::policy::{Policy, matches_any};
 use super::site::{FileSource, SiteSettings};
 use crate::object::Tags;
 use crate::object::archive::Versioning;
@@ -59,6 +60,9 @@ pub struct BucketConfig {
     /// The lifecycle rules.
     #[serde(skip_serializing_if = "is_default")]
     pub lifecycle: Lifecycle,
+    /// What a client has sent with these rules as `x-amz-transition-default-minimum-object-size`, and expects back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub transition_minimum: Option<String>,
     /// Whether a client has asked for encryption by default. The disks provide it, for all buckets.
     #[serde(skip_serializing_if = "is_default")]
     pub wants_encryption: bool,
@@ -74,7 +78,17 @@ impl BucketConfig {
     /// Whether everybody may read the object `key`, and so every object whose key starts with `key`.
     pub fn is_public(&self, key: &str) -> bool {
         self.has_public_prefix(key) && !self.access_block().ignore_acls
-            || self.policy_in_force().read.iter().any(|prefix| key.starts_with(prefix))
+            || self.policy_in_force().prefixes().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether everybody may read the object with exactly that key.
+    pub fn is_public_key(&self, key: &str) -> bool {
+        self.is_public(key) || matches_any(&self.policy_in_force().read, key)
+    }
+
+    /// Whether everybody may also read its earlier versions.
+    pub fn has_public_versions(&self, key: &str) -> bool {
+        matches_any(&self.policy_in_force().read_versions, key)
     }
 
     /// Whether a public prefix covers the key, whatever the policy and the public access block say.
@@ -84,20 +98,19 @@ impl BucketConfig {
 
     /// Whether everybody may list the keys that start with `prefix`.
     pub fn may_all_list(&self, prefix: &str) -> bool {
-        let Policy { list, list_exactly, .. } = self.policy_in_force();
         self.is_listable && self.has_public_prefix(prefix) && !self.access_block().ignore_acls
-            || list.iter().any(|allowed| prefix.starts_with(allowed))
-            || list_exactly.iter().any(|allowed| allowed == prefix)
+            || matches_any(&self.policy_in_force().list, prefix)
     }
 
     /// The prefixes under which everybody may read, by the settings or by the policy.
     pub fn public_prefixes(&self) -> BTreeSet<String> {
-        self.public.iter().chain(&self.policy_in_force().read).filter(|prefix| self.is_public(prefix)).cloned().collect()
+        let prefixes = self.public.iter().map(String::as_str).chain(self.policy_in_force().prefixes());
+        prefixes.filter(|prefix| self.is_public(prefix)).map(str::to_owned).collect()
     }
 
     /// The policy in force. It is empty if there is none, or if the public access block suspends it.
     pub fn policy_in_force(&self) -> &Policy {
-        static EMPTY: Policy = Policy { text: String::new(), read: Vec::new(), list: Vec::new(), list_exactly: Vec::new() };
+        static EMPTY: Policy = Policy { text: String::new(), read: Vec::new(), list: Vec::new(), read_versions: Vec::new() };
         self.policy.as_ref().filter(|_| !self.access_block().ignore_policy).unwrap_or(&EMPTY)
     }
 
@@ -155,6 +168,7 @@ impl BucketConfig {
             lock,
             max_retention_days: longest.map(|days| days.max(u16::try_from(default_days).unwrap_or(u16::MAX))),
             lifecycle: self.lifecycle,
+            transition_minimum: self.transition_minimum,
             wants_encryption: self.wants_encryption || other.wants_encryption,
             is_uncompressed: self.is_uncompressed,
             tags: self.tags,

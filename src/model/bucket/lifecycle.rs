@@ -2,7 +2,8 @@
 //!
 //! As in S3, a period ends at the first midnight (UTC) after its full days, and the earliest of several rules applies.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,10 +14,13 @@ use crate::time::WallTime;
 
 /// The id of the rule that `bucket set --keep-versions` maintains.
 const KEEP_VERSIONS: &str = "keep-versions";
+/// Most rules of a bucket, and most bytes in the id of a rule, as in S3.
+const MAX_RULES: usize = 1000;
+const MAX_ID: usize = 255;
 
-/// The lifecycle rules of a bucket.
+/// The lifecycle rules of a bucket. They are shared, because most requests copy the settings of their bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Lifecycle(pub Vec<Rule>);
+pub struct Lifecycle(pub Arc<Vec<Rule>>);
 
 /// One rule. It covers the versions that meet all of its filters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -27,15 +31,15 @@ pub struct Rule {
     /// Whether it is switched off.
     #[serde(skip_serializing_if = "is_default")]
     pub is_disabled: bool,
-    /// Whether the client wrote the prefix outside a filter, and expects it back there.
+    /// How the client wrote the filters, and expects them back.
     #[serde(skip_serializing_if = "is_default")]
-    pub has_bare_prefix: bool,
+    pub form: FilterForm,
     /// The beginning of the keys.
     #[serde(skip_serializing_if = "is_default")]
-    pub prefix: String,
+    pub prefix: Option<String>,
     /// The tags that a version must have.
     #[serde(skip_serializing_if = "is_default")]
-    pub tags: BTreeMap<String, String>,
+    pub tags: Vec<(String, String)>,
     /// A version must have more bytes than this,
     #[serde(skip_serializing_if = "is_default")]
     pub larger_than: Option<u64>,
@@ -62,6 +66,19 @@ pub struct Rule {
     pub upload_days: Option<u32>,
 }
 
+/// Where the XML of a rule has its filters. It makes no difference to what expires.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FilterForm {
+    /// In `Filter`, with `And` only if there are several.
+    #[default]
+    Filter,
+    /// In `And`, however few there are.
+    And,
+    /// There is no `Filter`, and the prefix is in the rule itself.
+    Bare,
+}
+
 /// The place of a version among those of its key.
 #[derive(Debug, Clone, Copy)]
 pub enum Standing {
@@ -83,6 +100,17 @@ impl Lifecycle {
         self.0.is_empty()
     }
 
+    /// Checks S3's limits on the number of rules, and on their ids and dates. The error is a sentence.
+    pub fn check_limits(&self) -> Result<(), String> {
+        if self.0.len() > MAX_RULES || BTreeSet::from_iter(self.0.iter().map(|rule| &rule.id)).len() < self.0.len() {
+            Err(format!("There may be at most {MAX_RULES} lifecycle rules, and each must have another id."))
+        } else if self.0.iter().any(|rule| rule.id.len() > MAX_ID || rule.date.is_some_and(|date| !date.0.is_multiple_of(DAY))) {
+            Err(format!("The id of a rule has at most {MAX_ID} bytes, and its date is a midnight in UTC."))
+        } else {
+            Ok(())
+        }
+    }
+
     /// When a version of that key, size and tags expires, and by which rule.
     pub fn expiry(&self, key: &str, size: u64, tags: &Tags, standing: Standing) -> Option<(WallTime, &Rule)> {
         let covers = |rule: &&Rule| {
@@ -99,7 +127,7 @@ impl Lifecycle {
     }
 
     fn rules_for(&self, key: &str) -> impl Iterator<Item = &Rule> {
-        self.0.iter().filter(move |rule| !rule.is_disabled && key.starts_with(&rule.prefix))
+        self.0.iter().filter(move |rule| !rule.is_disabled && key.starts_with(rule.prefix()))
     }
 
     /// For how many days all replaced versions are kept, if [`Self::keep_versions`] has set that.
@@ -109,8 +137,9 @@ impl Lifecycle {
 
     /// Sets the rule that destroys all replaced versions after so many days, or removes it.
     pub fn keep_versions(&mut self, days: Option<u32>) {
-        self.0.retain(|rule| rule.id != KEEP_VERSIONS);
-        self.0.extend(days.map(|_| Rule {
+        let rules = Arc::make_mut(&mut self.0);
+        rules.retain(|rule| rule.id != KEEP_VERSIONS);
+        rules.extend(days.map(|_| Rule {
             id: KEEP_VERSIONS.to_owned(),
             noncurrent_days: days,
             removes_markers: Some(true),
@@ -120,6 +149,26 @@ impl Lifecycle {
 }
 
 impl Rule {
+    /// The beginning of the keys that it covers.
+    pub fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
+    /// Checks that its actions fit each other and its filters. The error is a sentence.
+    pub fn check_actions(&self) -> Result<(), &'static str> {
+        let periods = [self.days, self.noncurrent_days, self.upload_days];
+        let has_action = periods.iter().any(Option::is_some) || self.date.is_some() || self.removes_markers.is_some();
+        if !has_action || self.noncurrent_kept.is_some() && self.noncurrent_days.is_none() {
+            Err("A rule needs an action, and NewerNoncurrentVersions needs NoncurrentDays.")
+        } else if periods.contains(&Some(0)) || self.days.is_some() && self.date.is_some() {
+            Err("A number of days must be positive, and excludes a date.")
+        } else if self.upload_days.is_some() && (!self.tags.is_empty() || self.larger_than.or(self.smaller_than).is_some()) {
+            Err("A rule that aborts multipart uploads can filter only by prefix.")
+        } else {
+            Ok(())
+        }
+    }
+
     fn expiry(&self, standing: Standing) -> Option<WallTime> {
         match standing {
             Standing::LastMarker(_) if self.removes_markers == Some(true) => Some(WallTime(0)),
@@ -137,15 +186,15 @@ mod tests {
 
     #[test]
     fn the_earliest_rule_that_covers_a_version_decides_at_midnight() {
-        let rule = |prefix: &str, days| Rule { prefix: prefix.into(), days: Some(days), ..Rule::default() };
+        let rule = |prefix: &str, days| Rule { prefix: Some(prefix.into()), days: Some(days), ..Rule::default() };
         let tagged = Tags([("kind".to_owned(), "scratch".to_owned())].into());
-        let rules = Lifecycle(vec![
+        let rules = Lifecycle(Arc::new(vec![
             rule("logs/", 30),
             Rule { larger_than: Some(100), ..rule("logs/", 7) },
-            Rule { tags: tagged.0.clone(), ..rule("", 2) },
+            Rule { tags: Vec::from_iter(tagged.0.clone()), ..rule("", 2) },
             Rule { is_disabled: true, ..rule("", 1) },
             Rule { noncurrent_days: Some(3), noncurrent_kept: Some(2), ..Rule::default() },
-        ]);
+        ]));
         let (noon, none) = (WallTime(DAY / 2), Tags::default());
         for ((key, size, tags), standing, day) in [
             (("logs/a", 100, &none), Standing::Current(noon), Some(31)),

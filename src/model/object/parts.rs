@@ -3,8 +3,8 @@
 //! Clients cut a file into parts of one size, so the list is stored as runs of equal parts.
 //!
 //! 1. The list is complete. An object whose list does not fit into [`MAX_PARTS_BYTES`] is refused.
-//! 2. [`MAX_PARTS`] parts of one size fit with every algorithm. So do parts of any sizes up to 5 GiB, with a CRC or
-//!    without checksums.
+//! 2. [`MAX_PARTS`] parts of one size fit with every algorithm but SHA-512, for which half as many do. So do parts of
+//!    any sizes up to 5 GiB, with a CRC or without checksums.
 
 use std::ops::Range;
 

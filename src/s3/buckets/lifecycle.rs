@@ -1,28 +1,30 @@
 //! Converts between S3's lifecycle configuration and the rules of [`gossip_cdn_protocol::model::bucket::lifecycle`].
 
-use std::collections::BTreeSet;
-
-use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Rule};
-use gossip_cdn_protocol::model::object::lock::DAY;
+use gossip_cdn_protocol::model::bucket::lifecycle::{FilterForm, Lifecycle, Rule};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::buckets::BucketConfig;
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error, missing};
 use crate::tags::{tag_set, tags_in};
 use crate::{Answer, Call, timestamp, wall_time};
 
-/// Longest id of a rule, as in S3.
-const MAX_ID: usize = 255;
+/// No rule has a transition, so this header has no effect. But OpenTofu waits until it reads its value back.
+pub(crate) const TRANSITION_MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
 
 pub(crate) async fn get_bucket_lifecycle_configuration(
     call: &Call,
     input: dto::GetBucketLifecycleConfigurationInput,
 ) -> Answer<dto::GetBucketLifecycleConfigurationOutput> {
-    let Lifecycle(rules) = call.bucket(&input.bucket).await?.config.lifecycle;
+    let BucketConfig { lifecycle: Lifecycle(rules), transition_minimum, .. } = call.bucket(&input.bucket).await?.config;
     if rules.is_empty() {
         return Err(missing("NoSuchLifecycleConfiguration", "lifecycle rules"));
     }
-    let rules = Some(rules.into_iter().map(shown).collect());
-    Ok(S3Response::new(dto::GetBucketLifecycleConfigurationOutput { rules, ..Default::default() }))
+    let rules = Some(rules.iter().cloned().map(shown).collect());
+    Ok(S3Response::new(dto::GetBucketLifecycleConfigurationOutput {
+        rules,
+        transition_default_minimum_object_size: transition_minimum.map(Into::into),
+    }))
 }
 
 pub(crate) async fn put_bucket_lifecycle_configuration(
@@ -31,17 +33,28 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
 ) -> Answer<dto::PutBucketLifecycleConfigurationOutput> {
     let rules = input.lifecycle_configuration.map(|configuration| configuration.rules).unwrap_or_default();
     let rules: Vec<Rule> = (1..).zip(rules).map(|(number, rule)| parsed(number, rule)).collect::<Result<_, _>>()?;
-    if rules.is_empty() || BTreeSet::from_iter(rules.iter().map(|rule| &rule.id)).len() < rules.len() {
-        return Err(api_error!(InvalidArgument, "There must be at least one rule, and each must have another id."));
+    if rules.is_empty() {
+        return Err(api_error!(InvalidArgument, "There must be at least one rule."));
     }
-    call.store(&input.bucket, "lifecycle", Lifecycle(rules), |config| &mut config.lifecycle).await
+    let transition_minimum = call.header_or_query(TRANSITION_MINIMUM);
+    transition_minimum.inspect(|minimum| call.set_header(TRANSITION_MINIMUM, minimum));
+    store(call, &input.bucket, Lifecycle(rules.into()), transition_minimum).await
 }
 
 pub(crate) async fn delete_bucket_lifecycle(
     call: &Call,
     input: dto::DeleteBucketLifecycleInput,
 ) -> Answer<dto::DeleteBucketLifecycleOutput> {
-    call.store(&input.bucket, "lifecycle", Lifecycle::default(), |config| &mut config.lifecycle).await
+    store(call, &input.bucket, Lifecycle::default(), None).await
+}
+
+async fn store<T: Default>(call: &Call, bucket: &str, rules: Lifecycle, transition_minimum: Option<&str>) -> Answer<T> {
+    rules.check_limits().map_err(|why| api_error!(InvalidArgument, "{why}"))?;
+    let change = |config: &mut BucketConfig| {
+        config.lifecycle = rules.clone();
+        config.transition_minimum = transition_minimum.map(str::to_owned);
+    };
+    call.configure(bucket, format!("lifecycle={}", serde_json::to_string(&rules).map_err(Error::internal)?), change).await
 }
 
 fn at_least<T: TryFrom<i64>>(least: i64, number: Option<impl Into<i64>>) -> Result<Option<T>, ApiError> {
@@ -50,16 +63,23 @@ fn at_least<T: TryFrom<i64>>(least: i64, number: Option<impl Into<i64>>) -> Resu
 }
 
 fn parsed(number: u32, rule: dto::LifecycleRule) -> Result<Rule, ApiError> {
+    let form = match &rule.filter {
+        None => FilterForm::Bare,
+        Some(filter) if filter.and.is_some() => FilterForm::And,
+        Some(_) => FilterForm::Filter,
+    };
     let (filter, expiration) = (rule.filter.unwrap_or_default(), rule.expiration.unwrap_or_default());
     let (and, noncurrent) = (filter.and.unwrap_or_default(), rule.noncurrent_version_expiration.unwrap_or_default());
-    let has_bare_prefix = rule.prefix.is_some();
+    let has_prefix = rule.prefix.is_some() || filter.prefix.is_some() || and.prefix.is_some();
+    let tags = Vec::from_iter(filter.tag.into_iter().chain(and.tags.into_iter().flatten()));
+    tags_in(tags.clone(), usize::MAX)?;
     let mut prefixes = [rule.prefix, filter.prefix, and.prefix].into_iter().flatten().filter(|prefix| !prefix.is_empty());
     let parsed = Rule {
         id: rule.id.filter(|id| !id.is_empty()).unwrap_or_else(|| format!("rule-{number}")),
         is_disabled: rule.status.as_str() == "Disabled",
-        has_bare_prefix,
-        prefix: prefixes.next().unwrap_or_default(),
-        tags: tags_in(filter.tag.into_iter().chain(and.tags.into_iter().flatten()).collect(), usize::MAX)?.0,
+        form,
+        prefix: prefixes.next().or(has_prefix.then(String::new)),
+        tags: tags.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())).collect(),
         larger_than: at_least(0, filter.object_size_greater_than.max(and.object_size_greater_than))?,
         smaller_than: at_least(0, filter.object_size_less_than.into_iter().chain(and.object_size_less_than).min())?,
         days: at_least(1, expiration.days)?,
@@ -69,24 +89,16 @@ fn parsed(number: u32, rule: dto::LifecycleRule) -> Result<Rule, ApiError> {
         noncurrent_kept: at_least(1, noncurrent.newer_noncurrent_versions)?,
         upload_days: at_least(1, rule.abort_incomplete_multipart_upload.and_then(|abort| abort.days_after_initiation))?,
     };
-    let has_action = parsed.days.or(parsed.noncurrent_days).or(parsed.upload_days).is_some()
-        || parsed.date.is_some()
-        || parsed.removes_markers.is_some();
     if !["Enabled", "Disabled"].contains(&rule.status.as_str())
         || prefixes.next().is_some()
         || parsed.days.is_some() && parsed.date.is_some()
     {
         Err(api_error!(MalformedXML, "A rule has the status Enabled or Disabled, at most one prefix, and either Days or a Date."))
-    } else if parsed.id.len() > MAX_ID || parsed.date.is_some_and(|date| !date.0.is_multiple_of(DAY)) {
-        Err(api_error!(InvalidArgument, "The id of a rule has at most {MAX_ID} bytes, and its date is a midnight in UTC."))
     } else if rule.transitions.is_some_and(|all| !all.is_empty()) || rule.noncurrent_version_transitions.is_some_and(|all| !all.is_empty())
     {
         Err(api_error!(InvalidStorageClass, "There is only one storage class, so a rule cannot have transitions."))
-    } else if !has_action || parsed.noncurrent_kept.is_some() && parsed.noncurrent_days.is_none() {
-        Err(api_error!(InvalidRequest, "A rule needs an action, and NewerNoncurrentVersions needs NoncurrentDays."))
-    } else if parsed.upload_days.is_some() && (!parsed.tags.is_empty() || parsed.larger_than.or(parsed.smaller_than).is_some()) {
-        Err(api_error!(InvalidRequest, "A rule that aborts multipart uploads can filter only by prefix."))
     } else {
+        parsed.check_actions().map_err(|why| api_error!(InvalidRequest, "{why}"))?;
         Ok(parsed)
     }
 }
@@ -96,13 +108,14 @@ fn shown(rule: Rule) -> dto::LifecycleRule {
     let (object_size_greater_than, object_size_less_than) =
         (rule.larger_than.map(u64::cast_signed), rule.smaller_than.map(u64::cast_signed));
     let (mut tags, sizes) = (tag_set(rule.tags), rule.larger_than.iter().chain(&rule.smaller_than).count());
-    let (others, prefix) = (tags.len() + sizes, Some(rule.prefix.clone()));
-    let filter = if others + usize::from(!rule.prefix.is_empty()) > 1 {
+    let others = tags.len() + sizes;
+    let prefix = rule.prefix;
+    let filter = if rule.form == FilterForm::And || others + prefix.iter().filter(|prefix| !prefix.is_empty()).count() > 1 {
         let and =
             dto::LifecycleRuleAndOperator { object_size_greater_than, object_size_less_than, prefix: prefix.clone(), tags: Some(tags) };
         dto::LifecycleRuleFilter { and: Some(and), ..Default::default() }
     } else {
-        let prefix = prefix.clone().filter(|_| others == 0);
+        let prefix = prefix.clone();
         dto::LifecycleRuleFilter { object_size_greater_than, object_size_less_than, prefix, tag: tags.pop(), ..Default::default() }
     };
     let expiration = dto::LifecycleExpiration {
@@ -110,7 +123,7 @@ fn shown(rule: Rule) -> dto::LifecycleRule {
         days: number(rule.days),
         expired_object_delete_marker: rule.removes_markers,
     };
-    let is_bare = rule.has_bare_prefix && others == 0;
+    let is_bare = rule.form == FilterForm::Bare && others == 0;
     dto::LifecycleRule {
         id: Some(rule.id),
         status: dto::ExpirationStatus::from_static(if rule.is_disabled { "Disabled" } else { "Enabled" }),

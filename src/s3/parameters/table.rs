@@ -5,6 +5,7 @@
 
 use super::{Parameter, Parameters, Place};
 use crate::REGION;
+use crate::buckets::lifecycle::TRANSITION_MINIMUM;
 
 /// An operation that is not listed has only the [`COMMON`] parameters.
 const TABLE: &[(&str, Parameters)] = &[
@@ -134,6 +135,11 @@ const CHECKSUM: &[Parameter] = &[
     header_or_query("x-amz-checksum-crc64nvme"),
     header_or_query("x-amz-checksum-sha1"),
     header_or_query("x-amz-checksum-sha256"),
+    header_or_query("x-amz-checksum-sha512"),
+    header_or_query("x-amz-checksum-md5"),
+    header_or_query("x-amz-checksum-xxhash64"),
+    header_or_query("x-amz-checksum-xxhash3"),
+    header_or_query("x-amz-checksum-xxhash128"),
 ];
 
 /// A body in the encoding `aws-chunked`.
@@ -257,13 +263,13 @@ const LIFECYCLE: &[Parameter] = &[
     element("Rule/NoncurrentVersionExpiration/NoncurrentDays"),
     element("Rule/NoncurrentVersionExpiration/NewerNoncurrentVersions"),
     element("Rule/AbortIncompleteMultipartUpload/DaysAfterInitiation"),
-    // The operation refuses every transition with InvalidStorageClass, so their minimum size does not matter.
+    // The operation refuses every transition with InvalidStorageClass.
     element("Rule/Transition/Date"),
     element("Rule/Transition/Days"),
     element("Rule/Transition/StorageClass"),
     element("Rule/NoncurrentVersionTransition/NoncurrentDays"),
     element("Rule/NoncurrentVersionTransition/StorageClass"),
-    no_effect("x-amz-transition-default-minimum-object-size"),
+    header_or_query(TRANSITION_MINIMUM).only(&["all_storage_classes_128K", "varies_by_storage_class"]),
 ];
 
 const TAGS: &[Parameter] = &[element("TagSet/Tag/Key"), element("TagSet/Tag/Value")];
@@ -294,6 +300,11 @@ const PARTS: &[Parameter] = &[
     element("Part/ChecksumCRC64NVME"),
     element("Part/ChecksumSHA1"),
     element("Part/ChecksumSHA256"),
+    element("Part/ChecksumSHA512"),
+    element("Part/ChecksumMD5"),
+    element("Part/ChecksumXXHASH64"),
+    element("Part/ChecksumXXHASH3"),
+    element("Part/ChecksumXXHASH128"),
 ];
 
 /// The parameters of an operation, apart from the common ones.

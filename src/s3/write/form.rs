@@ -17,6 +17,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::grant::Secret;
+use gossip_cdn_protocol::model::object::MAX_HEADERS;
 use gossip_cdn_protocol::{Sha256Digest, WallTime};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_server::page::Text;
@@ -44,11 +45,10 @@ pub(crate) async fn post_object(call: &Call, bucket: &str) -> Result<HttpRespons
     let mut form = Multipart::new(call.request.headers(), call.body.clone());
     let (mut fields, file) = read_fields(&mut form).await?;
     let name = file.content_disposition().and_then(|disposition| disposition.get_filename()).unwrap_or_default();
-    let key = fields.get("key").ok_or_else(|| api_error!(InvalidArgument, "The form needs a field named key, before the file."))?;
-    let key = key.replace("${filename}", name.rsplit(['/', '\\']).next().unwrap_or_default());
-    fields.insert("key".to_owned(), key.clone());
-
     let is_signed = verify_signature(call, &fields).await?;
+    fill_in(&mut fields, name.rsplit(['/', '\\']).next().unwrap_or_default())?;
+    let key =
+        fields.get("key").cloned().ok_or_else(|| api_error!(InvalidArgument, "The form needs a field named key, before the file."))?;
     let (least, most) = fields.get("policy").map_or(Ok((0, u64::MAX)), |policy| check_policy(policy, &fields, bucket, call.now()))?;
     call.admit_form(is_signed, bucket, &key).await?;
     // A form has its parameters in its fields, so the request's own headers must not ask for anything.
@@ -129,12 +129,20 @@ fn hmac_sha256(key: &[u8], text: &str) -> [u8; 32] {
 
 /// Checks the form against its policy. Returns the least and the greatest size of the file.
 fn check_policy(policy: &str, fields: &Fields, bucket: &str, now: WallTime) -> Result<(u64, u64), ApiError> {
-    let document =
+    let mut document =
         STANDARD.decode(policy).ok().and_then(|json| serde_json::from_slice::<serde_json::Value>(&json).ok()).unwrap_or_default();
     if document["expiration"].as_str().is_some_and(|time| !time.contains('T')) {
         return Err(api_error!(InvalidPolicyDocument, "The expiration of a policy must be a time in ISO 8601."));
     }
-    let policy = PostPolicy::from_base64(policy).map_err(|error| api_error!(InvalidPolicyDocument, "The policy is not valid: {error}."))?;
+    // Some libraries write the limits of the size as texts.
+    let conditions = document.get_mut("conditions").and_then(serde_json::Value::as_array_mut).into_iter().flatten();
+    for limit in conditions.filter(|condition| condition[0] == "content-length-range").filter_map(|range| range.as_array_mut()).flatten() {
+        if let Some(number) = limit.as_str().and_then(|text| text.parse::<u64>().ok()) {
+            *limit = number.into();
+        }
+    }
+    let policy = PostPolicy::from_base64(&STANDARD.encode(document.to_string()))
+        .map_err(|error| api_error!(InvalidPolicyDocument, "The policy is not valid: {error}."))?;
     let refusal = |why: String| api_error!(AccessDenied, "The form violates its policy: {why}.");
     if wall_time(&policy.expiration)? <= now {
         return Err(refusal("the policy has expired".to_owned()));
@@ -159,6 +167,18 @@ fn check_policy(policy: &str, fields: &Fields, bucket: &str, now: WallTime) -> R
     let mut names =
         fields.keys().map(String::as_str).filter(|name| !name.starts_with("x-ignore-") && !name.starts_with(CHECKSUM)).chain(["bucket"]);
     names.find(|name| !covered.contains(name)).map_or(Ok(sizes), |name| Err(refusal(format!("the policy has no condition on {name}"))))
+}
+
+/// Puts the name of the file in the place of `${filename}`.
+fn fill_in(fields: &mut Fields, name: &str) -> Result<(), ApiError> {
+    const VARIABLE: &str = "${filename}";
+    if name.len() * fields.values().map(|value| value.matches(VARIABLE).count()).sum::<usize>() > MAX_HEADERS {
+        return Err(api_error!(InvalidArgument, "The fields of the form are too long with this file name."));
+    }
+    for (_, value) in fields.iter_mut().filter(|(field, _)| *field != "policy") {
+        *value = value.replace(VARIABLE, name);
+    }
+    Ok(())
 }
 
 /// The headers of a PutObject that asks for the same.

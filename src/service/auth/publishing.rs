@@ -13,21 +13,21 @@ use crate::{Error, Service};
 
 /// Whether everybody may read a version of an object, in a bucket with those settings.
 pub fn is_public(config: &BucketConfig, object: &Object) -> bool {
-    !object.is_archived && is_public_if_current(config, object)
+    (!object.is_archived || config.has_public_versions(&object.key)) && is_public_if_current(config, object)
 }
 
 fn is_public_if_current(config: &BucketConfig, object: &Object) -> bool {
     match object.acl {
-        Some(Acl::PublicRead) => !config.access_block().ignore_acls || config.is_public(&object.key),
+        Some(Acl::PublicRead) => !config.access_block().ignore_acls || config.is_public_key(&object.key),
         Some(Acl::Private) => false,
-        None => config.is_public(&object.key),
+        None => config.is_public_key(&object.key),
     }
 }
 
 impl Service {
     /// Checks that the principal may give the object of that key a public ACL.
     pub(crate) fn authorize_public_acl(&self, principal: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
-        let is_allowed = bucket.config.is_public(key) || bucket.config.allows_public_uploads;
+        let is_allowed = bucket.config.is_public_key(key) || bucket.config.allows_public_uploads;
         if bucket.config.access_block().block_acls {
             return Err(Denial::PublicAccessBlocked.into());
         }

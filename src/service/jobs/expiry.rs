@@ -107,7 +107,7 @@ impl Sweep<'_> {
     fn keys_after(&self, bucket: &str, rules: &Lifecycle, after: &str) -> Result<(Vec<String>, Option<String>), Error> {
         self.service.blobs.counts.expiry_reads.inc();
         // In this order a prefix comes before the longer ones that it covers.
-        for prefix in BTreeSet::from_iter(rules.0.iter().filter(|rule| !rule.is_disabled).map(|rule| rule.prefix.as_str())) {
+        for prefix in BTreeSet::from_iter(rules.0.iter().filter(|rule| !rule.is_disabled).map(|rule| rule.prefix())) {
             let query = KeyQuery { prefix, delimiter: "", after, limit: BATCH };
             let page = self.service.store.versions(self.service.buckets.owner, bucket, query, None)?;
             let keys = Vec::from_iter(page.versions.into_iter().filter(|(_, is_latest)| *is_latest).map(|(version, _)| version.key));

@@ -5,9 +5,10 @@ use serde_json::Value;
 use super::*;
 use crate::admission::Seal;
 use crate::blocks::upload::{ChargedKey, ClientPart, Digests, Heir};
-use crate::bucket::access::{Policy, PublicAccessBlock};
+use crate::bucket::access::PublicAccessBlock;
 use crate::bucket::cors::{CorsRule, CorsRules};
 use crate::bucket::lifecycle::{Lifecycle, Rule};
+use crate::bucket::policy::Policy;
 use crate::bucket::site::SiteSettings;
 use crate::bucket::{BucketConfig, Incarnation};
 use crate::ids::NodeId;
@@ -94,7 +95,7 @@ fn bucket() -> BucketSettings {
         public: ["img/".to_owned()].into(),
         is_listable: true,
         allows_public_uploads: true,
-        policy: Some(Policy { text: "{}".into(), read: texts(), list: texts(), list_exactly: texts() }),
+        policy: Some(Policy { text: "{}".into(), read: texts(), list: texts(), read_versions: texts() }),
         public_access_block: Some(PublicAccessBlock { block_acls: true, ignore_acls: true, block_policy: true, ignore_policy: true }),
         cors: Some(CorsRules(vec![cors])),
         site: Some(SiteSettings { domains: vec!["example.org".to_owned()], ..SiteSettings::default() }),
@@ -103,7 +104,8 @@ fn bucket() -> BucketSettings {
         is_eventual: true,
         versioning: Some(Versioning::Enabled),
         lock: Some(LockSettings { default_retention: Some(DefaultRetention { mode: LockMode::Compliance, period: Period::Days(1) }) }),
-        lifecycle: Lifecycle(vec![Rule { id: "rule".into(), prefix: "logs/".into(), days: Some(1), ..Rule::default() }]),
+        lifecycle: Lifecycle(vec![Rule { id: "rule".into(), prefix: Some("logs/".into()), days: Some(1), ..Rule::default() }].into()),
+        transition_minimum: Some("size".into()),
         max_retention_days: Some(1),
         wants_encryption: true,
         tags: tags(),
