@@ -13,15 +13,20 @@ export function setPermissions(texts, kind) {
   isAdminKey = kind === 'admin';
   permissions = texts.map((text) => {
     const [, rights, bucket, prefix = ''] = text.match(/^([^:]*)(?::([^/]*)\/?(.*))?$/s);
-    return { rights: rights.split(','), bucket, prefix };
+    const names = rights.split(',');
+    if (names.includes('get') && names.includes('list') && bucket) names.push('read');
+    return { rights: names, bucket, prefix: prefix.replace(/\*$/, '') };
   });
 }
 
 /** The permissions that give a right. `bucket` is undefined in a permission that covers everything. */
 export const places = (right) => permissions.filter(({ rights }) => [right, INCLUDED_IN[right], 'admin'].some((name) => rights.includes(name)));
 
+/** Whether a permission names that bucket, or a pattern that covers it. */
+export const covers = (place, bucket) => (place.bucket?.endsWith('*') ? bucket?.startsWith(place.bucket.slice(0, -1)) : place.bucket === bucket);
+
 /** Whether the key has a right on an object or a prefix. Without `bucket`: on the whole node. */
-export const may = (right, bucket, key = '') => places(right).some((place) => !place.bucket || (place.bucket === bucket && key.startsWith(place.prefix)));
+export const may = (right, bucket, key = '') => places(right).some((place) => !place.bucket || (covers(place, bucket) && key.startsWith(place.prefix)));
 
 /** Whether the key may add, drain and remove nodes. At a locked node, only its admin key may. */
 export const mayChangeNodes = () => may('admin') && (isAdminKey || !isLocked);

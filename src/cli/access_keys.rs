@@ -2,9 +2,9 @@
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
-use gossip_cdn_model::grant::KeyId;
 use gossip_cdn_model::grant::scope::KeyScope;
 use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse};
+use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
@@ -12,6 +12,7 @@ use gossip_cdn_schema::time::Span;
 use super::client::collect;
 use super::error::{CommandError, Tally};
 use super::list::delete;
+use super::login::read_key;
 use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 
@@ -43,7 +44,7 @@ enum KeyCommand {
     Revoke {
         /// Key ids, as shown by `gossip-cdn key ls`
         #[arg(required = true, value_name = "ID")]
-        ids: Vec<KeyId>,
+        ids: Vec<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -59,11 +60,14 @@ struct CreateArgs {
     /// Let the key publish previews of this site, and nothing else; can be repeated
     #[arg(long, value_name = "SITE", conflicts_with = "may")]
     previews: Vec<String>,
-    /// Rights, comma-separated: read, write, create (upload but not replace), delete, destroy (remove versions), lock
-    /// (set object locks), metrics, admin. Without a bucket, they apply to each --bucket, or else to everything; can be
-    /// repeated [default: read,write,delete]
+    /// Rights, comma-separated: read, get (download but not list), list, write, create (upload but not replace), delete,
+    /// destroy (remove versions), lock (set object locks), metrics, admin. Without a bucket, they apply to each --bucket,
+    /// or else to everything; can be repeated [default: read,write,delete]
     #[arg(long, value_name = "RIGHTS[:BUCKET[/PREFIX]]")]
     may: Vec<String>,
+    /// Read the id and the secret from the terminal or standard input, instead of generating them
+    #[arg(long)]
+    given: bool,
     /// How long the key is valid, such as 90m, 24h or 365d [default: until it is revoked]
     #[arg(long = "for", value_name = "TIME")]
     span: Option<Span>,
@@ -84,18 +88,22 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
             let found: Verbatim<AccessKeysResponse> = connection.admin().await?.json("/-/keys").await?;
             screen.raw(&if json { format!("{}\n", found.json) } else { rows(found.read.keys) }).map(|()| Tally::default())
         }
-        KeyCommand::Revoke { ids, connection } => delete(screen, &connection.admin().await?, "/-/keys", ids.iter()).await,
+        KeyCommand::Revoke { ids, connection } => {
+            delete(screen, &connection.admin().await?, "/-/keys", ids.iter().map(|id| escaped(id))).await
+        }
     }
 }
 
 async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
-    let CreateArgs { name, mut buckets, previews, may, span, bytes, json, connection } = arguments;
+    let CreateArgs { name, mut buckets, previews, may, given, span, bytes, json, connection } = arguments;
     buckets.extend(previews.iter().map(|site| format!("{site}/{}", Series::Previews.prefix())));
     let may = scope(may, &buckets);
     KeyScope::parse(&may).map_err(|bad| CommandError::Usage(bad.to_string()))?;
     let (seconds, bytes) = (span.map(|span| span.0.as_secs()), bytes.map(|size| size.0));
     let client = connection.admin().await?;
-    let sent = client.write(Method::POST, "/-/keys").send_json(&AccessKeyRequest { name: name.unwrap_or_default(), may, seconds, bytes });
+    let (id, secret) = given.then(read_key).transpose()?.map(|key| (key.id, key.secret)).unzip();
+    let request = AccessKeyRequest { name: name.unwrap_or_default(), may, seconds, until: None, id, secret, bytes };
+    let sent = client.write(Method::POST, "/-/keys").send_json(&request);
     let key: Verbatim<AccessKeyResponse> = client.parse(&collect(client.success(sent).await?).await?)?;
     let id = printable(&key.read.id);
     let secret = printable(&key.read.secret.unwrap_or_default());

@@ -66,7 +66,7 @@ pub(crate) fn logout(screen: &Screen, LogoutArgs { node }: LogoutArgs) -> Outcom
 
 /// Reads a key from the terminal, or else from standard input. The id is not echoed either, because users paste
 /// `ID:SECRET` there.
-fn read_key() -> Result<Key, CommandError> {
+pub(crate) fn read_key() -> Result<Key, CommandError> {
     let ask = |prompt: &str| {
         let terminal = Term::stderr();
         terminal.write_str(prompt).and_then(|()| terminal.read_secure_line())

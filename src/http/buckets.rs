@@ -115,7 +115,7 @@ pub(crate) async fn list_keys(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let NamesQuery { prefix, delimiter, after, limit } = &*query;
-    auth::check(&request, Right::Read, Resource::Listing(service.buckets.owner, &name, prefix))?;
+    auth::check(&request, Right::List, Resource::Listing(service.buckets.owner, &name, prefix))?;
     let bucket = find(&request, &service, &name)?;
     let query = KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? };
     let page = service.buckets.keys(&auth::freshness(&request), &name, query).await?;

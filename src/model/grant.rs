@@ -23,8 +23,10 @@ use crate::time::WallTime;
 
 /// The expiry time of a key that is valid until it is revoked.
 pub const NEVER: WallTime = WallTime(u64::MAX);
-/// The maximum length of a key's name, and of its secret, in bytes.
+/// The maximum length of a key's name, and of a chosen id, in bytes.
 pub const MAX_NAME: usize = 64;
+/// The maximum length of a secret, in bytes. A quotation mark or a backslash counts twice.
+pub const MAX_SECRET: usize = 128;
 /// The prefix by which the id of an issued key is recognised.
 const ID_PREFIX: &str = "GCDN";
 
@@ -35,8 +37,11 @@ pub struct KeyId(pub u64);
 /// A key that a node has issued. None of its fields ever changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IssuedKey {
-    /// The id, which S3 calls the access key id.
+    /// The id, which S3 calls the access key id, unless the key has a chosen one.
     pub id: KeyId,
+    /// The id that clients send, if the operator has chosen it and the secret: see [`is_chosen_id`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen_id: Option<String>,
     /// The secret.
     pub secret: Secret,
     /// What the key is for: see [`is_key_name`].
@@ -56,7 +61,7 @@ pub struct IssuedKey {
 }
 
 /// The secret of a key. `Debug` hides it.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Secret(String);
 
 /// Why a key or a shared link is not valid.
@@ -79,10 +84,21 @@ pub fn is_key_name(name: &str) -> bool {
     name.len() <= MAX_NAME && !name.contains(char::is_control)
 }
 
+/// Whether an operator may choose this id. It must fit into a signature's header, and look like no generated id.
+pub fn is_chosen_id(id: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !br#":/,="\"#.contains(&byte);
+    (3..=MAX_NAME).contains(&id.len()) && id.bytes().all(is_allowed) && id.parse::<KeyId>().is_err()
+}
+
 impl IssuedKey {
-    /// Whether the name and the secret are within their limits.
+    /// The id that clients send.
+    pub fn public_id(&self) -> String {
+        self.chosen_id.clone().unwrap_or_else(|| self.id.to_string())
+    }
+
+    /// Whether the name, the id and the secret are within their limits.
     pub fn is_well_formed(&self) -> bool {
-        is_key_name(&self.name) && self.secret.0.len() <= MAX_NAME && self.secret.0.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        is_key_name(&self.name) && self.chosen_id.as_deref().is_none_or(is_chosen_id) && self.secret.is_well_formed()
     }
 }
 
@@ -95,6 +111,11 @@ impl Secret {
     /// The secret itself.
     pub fn reveal(&self) -> &str {
         &self.0
+    }
+
+    /// Whether it is within [`MAX_SECRET`], and has no control character.
+    pub fn is_well_formed(&self) -> bool {
+        self.0.len() + self.0.matches(['"', '\\']).count() <= MAX_SECRET && !self.0.contains(char::is_control)
     }
 
     /// Compares in constant time. Comparing hashes also hides the length of the secret.
@@ -137,6 +158,7 @@ mod tests {
         let (secret, scope) = (Secret::new("secret"), KeyScope::parse(["read,write"]).unwrap());
         let (id, issuer) = (KeyId(id), NodeId(Uuid::max()));
         IssuedKey {
+            chosen_id: None,
             id,
             secret,
             name: String::new(),

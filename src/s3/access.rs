@@ -114,7 +114,8 @@ impl Call {
                 "This node is open and has no keys of its own. Sign with the access key id {DEMO_KEY} and the secret {DEMO_SECRET}."
             ),
             Invalid::Revoked => api_error!(InvalidAccessKeyId, "This key was revoked. Ask for a new one."),
-            Invalid::Unknown | Invalid::Foreign | Invalid::Expired(_) | Invalid::Exposed => {
+            Invalid::Expired(_) | Invalid::Exposed => api_error!(InvalidAccessKeyId, "This key is no longer valid. Ask for a new one."),
+            Invalid::Unknown | Invalid::Foreign => {
                 api_error!(InvalidAccessKeyId, "This node does not know that access key id. Check that the key is for this network.")
             }
         })?;
@@ -197,7 +198,10 @@ impl Call {
             self.prefetch.set(prefetch);
             return Ok(exposure);
         }
-        if right == Right::Read { self.may_read(resource).await } else { self.may(right, resource) }
+        if right.is_reading() {
+            return self.service.authorize_fresh(&self.principal(), self.freshness(), right, resource).await.map_err(refusal);
+        }
+        self.may(right, resource)
     }
 
     fn pass_guards(&self) -> Result<(), ApiError> {

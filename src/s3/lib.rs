@@ -190,9 +190,9 @@ operations! {
     versions::put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput: Lock on Object;
     versions::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput: Read on Object;
     versions::put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput: Lock on Object;
-    list::list_objects(ListObjectsInput) -> ListObjectsOutput: Read on Listing;
-    list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output: Read on Listing;
-    list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput: Read on Listing;
+    list::list_objects(ListObjectsInput) -> ListObjectsOutput: List on Listing;
+    list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output: List on Listing;
+    list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput: List on Listing;
     list::list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput: Create on Listing;
     read::get_object(GetObjectInput) -> GetObjectOutput: Read on Object;
     read::head_object(HeadObjectInput) -> HeadObjectOutput: Read on Object;

@@ -131,7 +131,7 @@ pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input)
 pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVersionsInput) -> Answer<dto::ListObjectVersionsOutput> {
     let dto::ListObjectVersionsInput { bucket, encoding_type, key_marker, max_keys, version_id_marker, .. } = input;
     let (listing, after, service) = (Listing::of(call, &bucket, max_keys).await?, key_marker.unwrap_or_default(), &call.service);
-    service.authorize_private(&call.principal(), Right::Read, Resource::Listing(service.buckets.owner, &bucket, &listing.prefix))?;
+    service.authorize_private(&call.principal(), Right::List, Resource::Listing(service.buckets.owner, &bucket, &listing.prefix))?;
     let after_id = version_id_marker.as_deref().filter(|id| !id.is_empty()).map(|id| id.parse().ok().filter(|_| !after.is_empty()));
     let after_id =
         after_id.map(|id| id.ok_or_else(|| api_error!(InvalidArgument, "The version id marker is not valid, or has no key marker.")));

@@ -34,7 +34,7 @@ impl Call {
     /// Records who has sent a request whose signature is right or absent, and admits it as a request of that client.
     pub(super) fn identify(&self, signer: Option<&Principal>, operation: &str) -> Result<(), ApiError> {
         let (service, request, sender) = (&self.service, &self.request, sender_of(&self.request));
-        if matches!(signer, Some(Principal::Root)) && service.auth.throttle.blocks_root(sender) {
+        if signer.and_then(Principal::guessable_key).is_some_and(|key| service.auth.throttle.blocks(sender, key)) {
             // `check_login` then treats this request exactly like one with a wrong signature.
             return Err(Denial::Throttled.into());
         }
@@ -54,21 +54,22 @@ impl Call {
     /// Handles a key id that is unknown or revoked.
     pub(super) async fn on_invalid_id(&self, id: &str, why: Invalid) {
         note(&self.request, |details| details.rejected_key = self.service.loggable_id(id));
-        self.service.on_invalid(why, sender_of(&self.request), false).await;
+        self.service.on_invalid(why, sender_of(&self.request), None).await;
     }
 
     /// Handles a request that has failed with that error code. Counts it if its signature was wrong. Fails if the sender
-    /// may not try the root key, because the response would reveal whether the signature was right.
+    /// may not try its key now, because the response would reveal whether the signature was right.
     pub(super) async fn check_login(&self, code: Option<String>) -> Result<(), ApiError> {
         let is_unproven = matches!(self.client(), Client::Address(_) | Client::Node(_));
         let Some(known) = self.access_key.get().filter(|_| is_unproven) else { return Ok(()) };
-        let (sender, is_root) = (sender_of(&self.request), matches!(known.principal, Principal::Root));
+        let sender = sender_of(&self.request);
+        let guessable = known.principal.guessable_key();
         note(&self.request, |details| details.rejected_key = self.service.identify(&known.principal, None, sender.address).1);
-        if is_root {
-            self.service.auth.throttle.admit_root(sender).await?;
+        if let Some(key) = guessable {
+            self.service.auth.throttle.admit(sender, key).await?;
         }
         if code.is_some_and(|code| code == "SignatureDoesNotMatch") {
-            self.service.on_invalid(Invalid::Unknown, sender, is_root).await;
+            self.service.on_invalid(Invalid::Unknown, sender, guessable).await;
         }
         Ok(())
     }

@@ -1,20 +1,28 @@
 //! Request and response types for access keys and shared links.
 
+use gossip_cdn_model::grant::Secret;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The access key to issue.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccessKeyRequest {
     /// A name that says what the key is for.
     #[serde(default)]
     pub name: String,
     /// The key's permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. RIGHTS is a comma-separated
-    /// list of read, write, create, delete, destroy, lock, metrics and admin.
+    /// list of read, get, list, write, create, delete, destroy, lock, metrics and admin.
     pub may: Vec<String>,
     /// For how many seconds the key is valid. By default, it is valid until it is revoked.
     pub seconds: Option<u64>,
+    /// When the key expires, in RFC 3339 and UTC, instead of `seconds`.
+    pub until: Option<String>,
+    /// The key's id. By default, the id and the secret are random.
+    pub id: Option<String>,
+    /// The secret that goes with `id`.
+    #[schema(value_type = Option<String>)]
+    pub secret: Option<Secret>,
     /// How many bytes the key may upload in total. By default, there is no limit.
     pub bytes: Option<u64>,
 }

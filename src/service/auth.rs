@@ -50,7 +50,7 @@ pub use gossip_cdn_server::exposure::Exposure;
 pub use self::aliases::LinkAliases;
 pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey};
 pub use self::denial::Denial;
-pub use self::keys::KeyRequest;
+pub use self::keys::{ChosenKey, KeyRequest};
 pub(crate) use self::principal::{ADMIN, ROOT};
 pub use self::principal::{Principal, Shared};
 pub use self::publishing::is_public;
@@ -105,8 +105,8 @@ impl Service {
         match principal.check(right, resource) {
             // A key or link has decided, so the settings of the bucket need not be read.
             Ok(exposure @ (Exposure::Private | Exposure::Shared)) => Ok(exposure),
-            _ if right == Right::Read && self.is_public(resource)? => Ok(Exposure::Public),
-            Err(_) if right == Right::Read && self.is_public_but_not_listable(resource)? => Err(Denial::NotListable.into()),
+            _ if right.is_reading() && self.is_public(resource)? => Ok(Exposure::Public),
+            Err(_) if right.is_reading() && self.is_public_but_not_listable(resource)? => Err(Denial::NotListable.into()),
             verdict => Ok(verdict?),
         }
     }
@@ -193,7 +193,7 @@ impl Service {
     }
 
     fn authorize_foreign(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
-        if right != Right::Read {
+        if !right.is_reading() {
             principal.check(right, Resource::Node)?;
             return Err(Error::OtherOwner("This bucket belongs to another owner, and only that owner's nodes can change it."));
         }

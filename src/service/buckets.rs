@@ -14,6 +14,7 @@ mod config;
 mod objects;
 pub mod versions;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,8 +102,18 @@ impl Service {
         let limited = principal.issued_key().filter(|_| principal.check(Right::Read, Resource::PartOf("")).is_err());
         let read = || {
             let Some(key) = limited else { return self.buckets.list(prefix, after, limit) };
-            let names = key.scope.buckets().into_iter().filter(|name| name.starts_with(prefix) && *name > after);
-            names.filter_map(|name| self.buckets.bucket(name).transpose()).take(limit).collect()
+            let mut found = BTreeMap::new();
+            for name in key.scope.buckets() {
+                let buckets = match name.strip_suffix('*') {
+                    Some(start) if start.starts_with(prefix) || prefix.starts_with(start) => {
+                        self.buckets.list(start.max(prefix), after, limit)?
+                    }
+                    None if name.starts_with(prefix) && name > after => Vec::from_iter(self.buckets.bucket(name)?),
+                    Some(_) | None => continue,
+                };
+                found.extend(buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)));
+            }
+            Ok(found.into_values().take(limit).collect())
         };
         self.barriers.list(freshness, None, read).await
     }
@@ -199,6 +210,9 @@ impl Buckets {
         }
         if self.bucket(name)?.is_some() {
             return Ok(false);
+        }
+        if author.issued_key().is_some_and(|key| !key.scope.allows_making(name)) {
+            return Err(Denial::Lacks(Right::Create).into());
         }
         if is_host_name(name) && author.check(Right::Create, Resource::Node).is_err() {
             author.check(Right::Admin, Resource::Bucket(name)).map_err(|_| Denial::HostNameBucket)?;

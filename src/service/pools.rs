@@ -108,7 +108,7 @@ impl Service {
         let id = match key {
             ADMIN => self.settings.admin_key.as_ref().map(|key| key.id.clone()),
             ROOT => self.settings.root_key.as_ref().map(|key| key.id.clone()),
-            issued => Some(KeyId(issued).to_string()),
+            issued => Some(principal.issued_key().map_or_else(|| KeyId(issued).to_string(), |key| key.public_id())),
         };
         if matches!(principal, Principal::Link(_)) {
             // The link may come from the admin key of another node.

@@ -2,7 +2,7 @@
 
 import { h } from '../dom.js';
 import { escaped, tame } from '../format.js';
-import { places } from '../rights.js';
+import { covers, places } from '../rights.js';
 import { files as texts } from '../texts.js';
 
 export const folderLink = (bucket, prefix) => `#/buckets/${bucket}/${escaped(prefix)}`;
@@ -15,12 +15,12 @@ export const pathOf = (bucket, key) => new URL(bucket.url).pathname + escaped(ke
 export const isPublic = (bucket, key) => bucket.public || bucket.public_prefixes.some((prefix) => key.startsWith(prefix));
 
 /** The prefixes of a bucket that the key may read, apart from a right on all buckets. */
-export const entrances = (bucket) => [...new Set(places('read').filter((place) => place.bucket === bucket).map((place) => place.prefix))].sort();
+export const entrances = (bucket) => [...new Set(places('read').filter((place) => covers(place, bucket)).map((place) => place.prefix))].sort();
 
 /** The address of the only prefix that the key may read; null if the key may read more or less than that. */
 export function homeFolder() {
   const [only, other] = places('read');
-  return only?.prefix && !other ? folderLink(only.bucket, only.prefix) : null;
+  return only?.prefix && !other && !only.bucket.endsWith('*') ? folderLink(only.bucket, only.prefix) : null;
 }
 
 /** Links to a folder and to those above it. If the folder is the one shown, its own name is not a link. */

@@ -7,11 +7,11 @@ use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::access::{
     AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerKind, CallerResponse, KeyState, SessionResponse,
 };
-use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_schema::time::{parse_rfc3339, rfc3339};
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::request::{Action, note};
-use gossip_cdn_service::Service;
-use gossip_cdn_service::auth::{KeyRequest, Principal, SessionKey};
+use gossip_cdn_service::auth::{ChosenKey, KeyRequest, Principal, SessionKey};
+use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::auth::may::{AnyKey, MayAdmin};
@@ -35,7 +35,7 @@ pub(crate) struct SessionQuery {
 #[utoipa::path(tag = "access", request_body = AccessKeyRequest, responses(
     (status = 201, description = "The new key, with its secret", body = AccessKeyResponse),
     (status = 400, description = "A permission, the validity period or the name is not valid", content_type = "application/problem+json"),
-    (status = 409, description = "The node is open, or there are too many keys", content_type = "application/problem+json")))]
+    (status = 409, description = "The node is open, the id is taken, or there are too many keys", content_type = "application/problem+json")))]
 #[post("/-/keys")]
 pub(crate) async fn issue(
     _may: MayAdmin,
@@ -43,10 +43,21 @@ pub(crate) async fn issue(
     body: JsonBody<AccessKeyRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let AccessKeyRequest { name, may, seconds, bytes } = body.0;
-    let key = service.issue_key(KeyRequest { name, scope: KeyScope::parse(may)?, seconds, bytes }).await?;
+    let AccessKeyRequest { name, may, seconds, until, id, secret, bytes } = body.0;
+    let invalid = |code, why: &str| Error::Invalid(code, why.to_owned());
+    let until = match (seconds, until.as_deref().map(parse_rfc3339)) {
+        (None, None) => NEVER,
+        (Some(seconds), None) => service.expiry(seconds)?,
+        (None, Some(Some(until))) if until > service.now() => until,
+        _ => return Err(invalid("bad-period", "until must be a future time such as 2030-01-31T00:00:00Z, and excludes seconds.").into()),
+    };
+    if id.is_some() != secret.is_some() {
+        return Err(invalid("bad-id", "Choose both the id and the secret of a key, or neither.").into());
+    }
+    let chosen = id.zip(secret).map(|(id, secret)| ChosenKey { id, secret, may_replace: false });
+    let key = service.issue_key(KeyRequest { name, scope: KeyScope::parse(may)?, until, chosen, bytes }).await?;
     note(&request, |details| {
-        details.subject = Some(key.id.to_string());
+        details.subject = Some(key.public_id());
         details.change = Some(permissions(&key).join(" "));
     });
     let answer = AccessKeyResponse { secret: Some(key.secret.reveal().to_owned()), ..describe(&key, 0, Ok(())) };
@@ -70,7 +81,7 @@ pub(crate) async fn list_access_keys(_may: MayAdmin, service: Data<Service>) -> 
     (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
 #[delete("/-/keys/{id}")]
 pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    service.revoke_key(id.parse()?).await?;
+    service.revoke_key(id.into_inner()).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -117,7 +128,7 @@ pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) ->
     let (kind, id) = match &principal {
         Principal::Admin | Principal::AdminSession => (CallerKind::Admin, service.settings.admin_key.as_ref().map(|key| key.id.clone())),
         Principal::Root => (CallerKind::Root, service.settings.root_key.as_ref().map(|key| key.id.clone())),
-        Principal::Issued(key) => (CallerKind::Issued, Some(key.id.to_string())),
+        Principal::Issued(key) => (CallerKind::Issued, Some(key.public_id())),
         Principal::Everybody | Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_) => (CallerKind::Open, None),
     };
     let may = principal.issued_key().map_or_else(|| vec![Right::Admin.name().to_owned()], permissions);
@@ -130,7 +141,7 @@ fn permissions(key: &IssuedKey) -> Vec<String> {
 
 fn describe(key: &IssuedKey, used: u64, validity: Result<(), Invalid>) -> AccessKeyResponse {
     AccessKeyResponse {
-        id: key.id.to_string(),
+        id: key.public_id(),
         secret: None,
         name: key.name.clone(),
         may: permissions(key),

@@ -58,7 +58,7 @@ pub(crate) async fn list_versions(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let (VersionsQuery { prefix, after, after_version, limit }, freshness) = (&*query, auth::freshness(&request));
-    service.authorize_private(&principal, Right::Read, Resource::Listing(service.buckets.owner, &name, prefix))?;
+    service.authorize_private(&principal, Right::List, Resource::Listing(service.buckets.owner, &name, prefix))?;
     service.buckets.find(&freshness, &name).await?;
     let query = KeyQuery { prefix, delimiter: "", after, limit: page_limit(*limit)? };
     let page = service.buckets.versions(&freshness, &name, query, after_version.as_deref().map(version_id).transpose()?).await?;

@@ -7,6 +7,8 @@
 //!    not use the current time, so a wrong clock loses nothing.
 //! 4. Dropping a revocation never makes a key or link valid again. Once the list of revocations is full, everything
 //!    that expires before all listed revocations counts as revoked.
+//! 5. The [`KeyId`] of a key with a chosen id is a hash of that id, and of how many keys have had it before. So nodes
+//!    that issue it at the same time issue one key, and a node that has missed a revocation does not undo it.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +35,7 @@ pub const MAX_REVOKED_LINKS: usize = 1000;
 /// half of [`MAX_REVOKED_LINKS`] is reached.
 pub const MAX_REVOKED_BY_CREATOR: usize = 100;
 /// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one message.
-pub const MAX_COUNTING: usize = 48;
+pub const MAX_COUNTING: usize = 44;
 /// No well-formed ledger takes more bytes as JSON. It must fit into one call between nodes.
 pub const MAX_SIZE: usize = (4 << 20) - 1024;
 
@@ -49,7 +51,7 @@ pub struct LedgerEntry {
 /// A change that a client makes to the ledger.
 #[derive(Debug, Clone)]
 pub enum LedgerChange {
-    /// Add a new key.
+    /// Add a new key. It revokes an earlier one with the same chosen id.
     Issue(Box<IssuedKey>),
     /// Revoke a key.
     RevokeKey(KeyId),
@@ -131,6 +133,21 @@ impl Ledger {
         self.keys.get(&id).ok_or_else(|| if self.revoked.contains_key(&id) { Invalid::Revoked } else { Invalid::Unknown })
     }
 
+    /// The same by the id that clients send.
+    pub fn find(&self, public_id: &str) -> Result<&LedgerEntry, Invalid> {
+        if let Ok(id) = public_id.parse() {
+            return self.entry(id).and_then(|entry| if entry.key.chosen_id.is_none() { Ok(entry) } else { Err(Invalid::Unknown) });
+        }
+        let found = self.entries().find(|entry| entry.key.chosen_id.as_deref() == Some(public_id));
+        found.ok_or_else(|| if self.revoked.contains_key(&derived_id(public_id, 0)) { Invalid::Revoked } else { Invalid::Unknown })
+    }
+
+    /// The [`KeyId`] for the next key with that chosen id.
+    pub fn next_id(&self, chosen_id: &str) -> KeyId {
+        let mut ids = (0..=u64::MAX).map(|predecessors| derived_id(chosen_id, predecessors));
+        ids.find(|id| self.entry(*id) == Err(Invalid::Unknown)).expect("a ledger has few ids")
+    }
+
     /// Whether the key or link with this id and expiry time is revoked.
     pub fn is_revoked(&self, id: KeyId, until: WallTime) -> bool {
         let may_be_dropped = || self.revoked.len() == MAX_REVOKED && self.revoked.iter().all(|(other, end)| (*end, *other) > (until, id));
@@ -175,6 +192,9 @@ impl Ledger {
                 if self.entries().filter(|entry| entry.key.until > now).count() >= MAX_CURRENT || revoked().count() >= MAX_REVOKED_TO_ISSUE
                 {
                     return Err(LedgerError::TooManyKeys);
+                }
+                if let Some(replaced) = key.chosen_id.as_deref().and_then(|id| self.find(id).ok()).filter(|held| held.key.id != key.id) {
+                    self.revoked.insert(replaced.key.id, replaced.key.until);
                 }
                 self.keys.insert(key.id, LedgerEntry { key: *key, used: BTreeMap::new() });
             }
@@ -221,6 +241,10 @@ impl Ledger {
         keep_latest(&mut keys, MAX_KEPT, |entry| entry.key.until);
         self.keys = keys;
     }
+}
+
+fn derived_id(chosen_id: &str, predecessors: u64) -> KeyId {
+    KeyId(first_eight(&blake3::hash(format!("{predecessors} {chosen_id}").as_bytes())) & !LINK_BIT)
 }
 
 /// Keeps the `most` entries that expire last.
@@ -329,10 +353,26 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_has_missed_the_replacement_of_a_chosen_key_does_not_bring_the_old_one_back() {
+        let issue = |ledger: &mut Ledger, secret: &str| {
+            let key =
+                IssuedKey { id: ledger.next_id("app"), chosen_id: Some("app".into()), secret: Secret::new(secret), ..key(0, u64::MAX) };
+            ledger.apply(LedgerChange::Issue(Box::new(key)), node(0), NOW).unwrap();
+        };
+        let [mut current, mut behind] = [Ledger::default(), Ledger::default()];
+        issue(&mut current, "old");
+        issue(&mut current, "new");
+        issue(&mut behind, "old");
+        behind.merge(current.clone());
+        assert_eq!((&behind, behind.entries().count(), behind.find("app").unwrap().key.secret.reveal()), (&current, 1, "new"));
+    }
+
+    #[test]
     fn the_largest_ledger_fits_into_one_message() {
         let permission = format!("{:a<1$}/", "read:photos/", MAX_SCOPE / MAX_PERMISSIONS - 1);
         let largest = IssuedKey {
-            secret: Secret::new("a".repeat(MAX_NAME)),
+            secret: Secret::new("a".repeat(crate::grant::MAX_SECRET)),
+            chosen_id: Some("a".repeat(MAX_NAME)),
             name: "\"".repeat(MAX_NAME),
             scope: KeyScope::parse(vec![permission; MAX_PERMISSIONS]).unwrap(),
             bytes: Some(u64::MAX),

@@ -7,6 +7,8 @@
 //! | `read,write` | these rights on everything: all buckets, blobs outside buckets, and messages |
 //! | `read,create:backups` | these rights in the bucket `backups` |
 //! | `delete:backups/locks/` | this right on the objects in `backups` whose keys start with `locks/` |
+//! | `admin:logs-*` | this right in the buckets whose names start with `logs-`; `*` alone stands for all buckets |
+//! | `get,write:shop/img*` | these rights on the objects whose keys start with `img`, but none on the bucket itself |
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,7 +28,7 @@ pub const MAX_SCOPE: usize = 512;
 /// A kind of action that a key may be allowed to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
-    /// Download, list and share. Includes [`Self::Metrics`].
+    /// Download, list and share. Includes [`Self::Get`], [`Self::List`] and [`Self::Metrics`].
     Read,
     /// Upload and replace. Includes [`Self::Create`].
     Write,
@@ -42,15 +44,28 @@ pub enum Right {
     Destroy,
     /// Set retentions and legal holds.
     Lock,
+    /// Download an object whose key is known.
+    Get,
+    /// List the keys and the versions of objects.
+    List,
 }
 
 /// One or more rights, and the place where they apply.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Permission {
     /// One bit for each [`Right`].
-    rights: u8,
-    /// A bucket and a key prefix, which may be empty; `None` for everything.
-    within: Option<(String, String)>,
+    rights: u16,
+    /// `None` for everything.
+    within: Option<Place>,
+}
+
+/// Some buckets, or some objects in them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    /// The name of a bucket, or the beginning of names followed by `*`.
+    bucket: String,
+    /// Empty, a prefix that ends in a slash, or any prefix followed by `*`.
+    keys: String,
 }
 
 /// The permissions of a key: between 1 and [`MAX_PERMISSIONS`].
@@ -60,7 +75,8 @@ pub struct KeyScope(Vec<Permission>);
 
 impl Right {
     /// Every right.
-    pub const ALL: [Self; 8] = [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin, Self::Destroy, Self::Lock];
+    pub const ALL: [Self; 10] =
+        [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin, Self::Destroy, Self::Lock, Self::Get, Self::List];
 
     /// The right's name in JSON and on the command line.
     pub fn name(self) -> &'static str {
@@ -73,11 +89,47 @@ impl Right {
             Self::Admin => "admin",
             Self::Destroy => "destroy",
             Self::Lock => "lock",
+            Self::Get => "get",
+            Self::List => "list",
         }
     }
 
-    fn bit(self) -> u8 {
+    /// Whether it is a kind of reading, which a link or a public bucket may allow too.
+    pub fn is_reading(self) -> bool {
+        matches!(self, Self::Read | Self::Get | Self::List)
+    }
+
+    fn bit(self) -> u16 {
         1 << self as u8
+    }
+}
+
+impl Place {
+    fn has_bucket(&self, name: &str) -> bool {
+        self.bucket.strip_suffix('*').map_or(self.bucket == name, |start| name.starts_with(start))
+    }
+
+    fn prefix(&self) -> &str {
+        self.keys.strip_suffix('*').unwrap_or(&self.keys)
+    }
+
+    /// What is wrong with it as the place of these rights, said as what was expected.
+    fn flaw(&self, rights: u16) -> Option<&'static str> {
+        let is_start = |start| is_bucket_name(start) || is_bucket_name(&format!("{start}aaa"));
+        if !self.bucket.strip_suffix('*').map_or(is_bucket_name(&self.bucket), is_start) {
+            Some("a permission with a valid bucket name, such as read,write:photos")
+        } else if self.prefix().contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\' | '*')) {
+            Some("a permission with a literal prefix: inner wildcards, quotes, backslashes and control characters are not allowed")
+        } else if !self.keys.is_empty() && !self.keys.ends_with(['/', '*']) {
+            // Otherwise `images` would also cover `images-private/` by surprise.
+            Some("a permission whose prefix ends in a slash, such as read:shop/images/")
+        } else if rights & Right::Metrics.bit() != 0 {
+            Some("a valid permission: the metrics right cannot be limited to a bucket")
+        } else if rights & Right::Admin.bit() != 0 && !self.keys.is_empty() {
+            Some("a valid permission: the admin right cannot be limited to a prefix")
+        } else {
+            None
+        }
     }
 }
 
@@ -85,7 +137,7 @@ impl Permission {
     fn includes(&self, right: Right) -> bool {
         let wider = match right {
             Right::Create => Right::Write,
-            Right::Metrics => Right::Read,
+            Right::Metrics | Right::Get | Right::List => Right::Read,
             Right::Read | Right::Write | Right::Delete | Right::Admin | Right::Destroy | Right::Lock => right,
         };
         self.rights & (right.bit() | wider.bit() | Right::Admin.bit()) != 0
@@ -103,9 +155,9 @@ impl KeyScope {
         &self.0
     }
 
-    /// The buckets that the permissions name.
+    /// The buckets that the permissions name. A name may end in `*`.
     pub fn buckets(&self) -> BTreeSet<&str> {
-        self.0.iter().filter_map(|permission| Some(permission.within.as_ref()?.0.as_str())).collect()
+        self.0.iter().filter_map(|permission| Some(permission.within.as_ref()?.bucket.as_str())).collect()
     }
 
     /// Whether the scope has the right on everything.
@@ -115,12 +167,22 @@ impl KeyScope {
 
     /// Whether the scope has the right on the object `key`, and so on every object whose key starts with `key`.
     pub fn allows(&self, right: Right, bucket: &str, key: &str) -> bool {
-        self.places(right).any(|place| place.is_none_or(|(name, prefix)| name == bucket && key.starts_with(prefix)))
+        self.places(right).any(|place| place.is_none_or(|place| place.has_bucket(bucket) && key.starts_with(place.prefix())))
     }
 
     /// Whether the scope has the right on at least a part of the bucket.
     pub fn allows_part_of(&self, right: Right, bucket: &str) -> bool {
-        self.places(right).any(|place| place.is_none_or(|(name, _)| name == bucket))
+        self.places(right).any(|place| place.is_none_or(|place| place.has_bucket(bucket)))
+    }
+
+    /// Whether the scope has the right on a whole bucket, with its settings.
+    pub fn allows_bucket(&self, right: Right, bucket: &str) -> bool {
+        self.places(right).any(|place| place.is_none_or(|place| place.has_bucket(bucket) && place.keys.is_empty()))
+    }
+
+    /// Whether the scope allows creating the bucket.
+    pub fn allows_making(&self, bucket: &str) -> bool {
+        self.places(Right::Create).any(|place| place.is_none_or(|place| place.has_bucket(bucket) && !place.keys.ends_with('*')))
     }
 
     /// Whether the scope has the right in at least one place.
@@ -128,7 +190,7 @@ impl KeyScope {
         self.places(right).next().is_some()
     }
 
-    fn places(&self, right: Right) -> impl Iterator<Item = Option<&(String, String)>> {
+    fn places(&self, right: Right) -> impl Iterator<Item = Option<&Place>> {
         self.0.iter().filter(move |permission| permission.includes(right)).map(|permission| permission.within.as_ref())
     }
 }
@@ -154,25 +216,15 @@ impl FromStr for Permission {
             let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
             right
                 .map(|right| rights | right.bit())
-                .ok_or_else(|| NameError::new(name, "a right: read, write, create, delete, destroy, lock, metrics or admin"))
+                .ok_or_else(|| NameError::new(name, "a right: read, get, list, write, create, delete, destroy, lock, metrics or admin"))
         })?;
         let Some(place) = place else { return Ok(Self { rights, within: None }) };
-        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-        let expected = if !is_bucket_name(bucket) {
-            "a permission with a valid bucket name, such as read,write:photos"
-        } else if prefix.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\' | '*')) {
-            "a permission with a literal prefix: wildcards, quotes, backslashes and control characters are not allowed"
-        } else if !prefix.is_empty() && !prefix.ends_with('/') {
-            // Otherwise `images` would also cover `images-private/`.
-            "a permission whose prefix ends in a slash, such as read:shop/images/"
-        } else if rights & Right::Metrics.bit() != 0 {
-            "a valid permission: the metrics right cannot be limited to a bucket"
-        } else if rights & Right::Admin.bit() != 0 && !prefix.is_empty() {
-            "a valid permission: the admin right cannot be limited to a prefix"
-        } else {
-            return Ok(Self { rights, within: Some((bucket.to_owned(), prefix.to_owned())) });
-        };
-        Err(NameError::new(text, expected))
+        let (bucket, keys) = place.split_once('/').unwrap_or((place, ""));
+        let place = Place { bucket: bucket.to_owned(), keys: keys.to_owned() };
+        match place.flaw(rights) {
+            Some(expected) => Err(NameError::new(text, expected)),
+            None => Ok(Self { rights, within: Some(place) }),
+        }
     }
 }
 
@@ -182,8 +234,8 @@ impl fmt::Display for Permission {
         f.write_str(&names.join(","))?;
         match &self.within {
             None => Ok(()),
-            Some((bucket, prefix)) if prefix.is_empty() => write!(f, ":{bucket}"),
-            Some((bucket, prefix)) => write!(f, ":{bucket}/{prefix}"),
+            Some(Place { bucket, keys }) if keys.is_empty() => write!(f, ":{bucket}"),
+            Some(Place { bucket, keys }) => write!(f, ":{bucket}/{keys}"),
         }
     }
 }
@@ -202,9 +254,9 @@ mod tests {
         };
         assert_eq!(
             ["read", "write", "create", "delete", "metrics"].map(allowed),
-            ["read,metrics", "write,create", "create", "delete", "metrics"]
+            ["read,metrics,get,list", "write,create", "create", "delete", "metrics"]
         );
-        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy,lock");
+        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy,lock,get,list");
         assert_eq!(allowed("admin:photos"), "");
     }
 
@@ -219,12 +271,20 @@ mod tests {
     }
 
     #[test]
+    fn a_star_covers_several_buckets_or_only_objects_but_never_the_node() {
+        let scope = KeyScope::parse(["admin:logs-*", "write,delete:*/img*"]).unwrap();
+        assert!(scope.allows_bucket(Right::Admin, "logs-a") && scope.allows_making("logs-a") && !scope.allows_everywhere(Right::Read));
+        assert!(scope.allows(Right::Write, "shop", "img1") && !scope.allows(Right::Write, "shop", "im"));
+        assert!(!scope.allows_making("shop") && !KeyScope::parse(["delete:shop/*"]).unwrap().allows_bucket(Right::Delete, "shop"));
+    }
+
+    #[test]
     fn a_permission_reads_back_and_a_doubtful_one_is_refused() {
         for text in ["admin", "read,write:photos", "delete:backups/a b:c/"] {
             assert_eq!(text.parse::<Permission>().unwrap().to_string(), text);
         }
         for text in
-            ["", "read,fly", "read:", "read:/a", "read:Photos", "read:photos/*", "metrics:photos", "admin:photos/a/", "read:photos/a"]
+            ["", "read,fly", "read:", "read:/a", "read:Photos", "read:photos/*/a/", "metrics:photos", "admin:photos/a/", "read:photos/a"]
         {
             assert!(text.parse::<Permission>().is_err(), "{text}");
         }

@@ -29,6 +29,10 @@ impl Service {
     /// Whether the change is a record that the principal may read because of its key.
     fn is_readable_record(&self, principal: &Principal, change: &EventData) -> bool {
         let EventData::Record { id, .. } = change else { return false };
-        id.parse().is_ok_and(|blob| matches!(self.authorize(principal, Right::Read, Resource::Blob(blob)), Ok(Exposure::Private)))
+        let Ok(blob) = id.parse() else { return false };
+        let record = self.store.blob(blob).ok().flatten().unwrap_or_default();
+        let may_list = |(bucket, key)| principal.check(Right::List, Resource::Listing(self.buckets.owner, bucket, key)).is_ok();
+        record.place().is_some_and(may_list)
+            && matches!(self.authorize(principal, Right::Read, Resource::Blob(blob)), Ok(Exposure::Private))
     }
 }

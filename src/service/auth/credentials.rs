@@ -5,7 +5,7 @@
 //! | `GCDN` and 16 hexadecimal digits | an issued key. Only the ledger decides, even if the root key has the same id |
 //! | `admin-` and a GUID | the admin key in the node's data folder |
 //! | `session/` and five more parts | a session, which stands in for one of the other keys |
-//! | any other | the root key in the node's configuration |
+//! | any other | the root key in the node's configuration, or else an issued key with that chosen id |
 //!
 //! The ledger is consulted for every request, so a revocation takes effect immediately. An open node has no keys. For
 //! S3 clients, which must sign with something, it accepts the well-known [`DEMO_KEY`].
@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_platform::address::is_private;
-use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret};
+use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
+use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
@@ -96,8 +97,10 @@ impl Service {
             return Ok(Principal::Rejected(Denial::Plain));
         }
         let found = self.find_key(id).await?;
-        let is_root = matches!(found, Ok(KnownKey { principal: Principal::Root, .. }));
-        if is_root && let Err(denial) = self.auth.throttle.admit_root(sender).await {
+        let guessable = found.as_ref().ok().and_then(|known| known.principal.guessable_key());
+        if let Some(key) = guessable
+            && let Err(denial) = self.auth.throttle.admit(sender, key).await
+        {
             return Ok(Principal::Rejected(denial));
         }
         let why = match found {
@@ -105,14 +108,14 @@ impl Service {
             Ok(_) => Invalid::Unknown,
             Err(why) => why,
         };
-        self.on_invalid(why, sender, is_root).await;
+        self.on_invalid(why, sender, guessable).await;
         Ok(Principal::Rejected(Denial::Key(why)))
     }
 
     /// Counts a failed login if the credential may be a guess, and delays a sender that is over the limit.
-    pub async fn on_invalid(&self, why: Invalid, sender: Sender, is_root: bool) {
+    pub async fn on_invalid(&self, why: Invalid, sender: Sender, guessable: Option<u64>) {
         if self.settings.is_locked && matches!(why, Invalid::Unknown | Invalid::Foreign) {
-            self.auth.throttle.on_failed_login(sender, is_root).await;
+            self.auth.throttle.on_failed_login(sender, guessable).await;
         }
     }
 
@@ -138,15 +141,21 @@ impl Service {
         if !settings.is_locked {
             return Ok((id == DEMO_KEY).then(|| known(&Secret::new(DEMO_SECRET), Principal::Everybody)).ok_or(Invalid::Unknown));
         }
-        if let Ok(id) = id.parse() {
-            return Ok(self.issued_key(id).await?.map(|(key, validity)| KnownKey {
-                secret: key.secret.clone(),
-                principal: validity.map_or_else(|why| Principal::Rejected(Denial::Key(why)), |()| Principal::Issued(Arc::new(key))),
-            }));
-        }
         let admin = settings.admin_key.as_ref().filter(|key| key.id == id).map(|key| known(&key.secret, Principal::Admin));
         let root = || settings.root_key.as_ref().filter(|key| key.id == id).map(|key| known(&key.secret, Principal::Root));
-        Ok(admin.or_else(root).ok_or(Invalid::Unknown))
+        if let Some(configured) = admin.or_else(root) {
+            return Ok(Ok(configured));
+        }
+        if id.parse::<KeyId>().is_err() && !is_chosen_id(id) {
+            return Ok(Err(Invalid::Unknown));
+        }
+        let id = id.to_owned();
+        Ok(self.issued_key(move |ledger| ledger.find(&id)).await?.and_then(|(key, validity)| match validity {
+            Ok(()) => Ok(KnownKey { secret: key.secret.clone(), principal: Principal::Issued(Arc::new(key)) }),
+            // A chosen secret may be used again, so its guesses must not escape the throttle.
+            Err(why) if key.chosen_id.is_some() => Err(why),
+            Err(why) => Ok(known(&key.secret, Principal::Rejected(Denial::Key(why)))),
+        }))
     }
 
     /// Whether the key or session with that id is still valid. The client has proved its secret earlier.
@@ -156,18 +165,21 @@ impl Service {
 
     /// Checks that an issued key is still valid.
     pub(super) async fn check_key(&self, id: KeyId) -> Result<Result<(), Invalid>, Error> {
-        Ok(self.issued_key(id).await?.and_then(|(_, validity)| validity))
+        Ok(self.issued_key(move |ledger| ledger.entry(id)).await?.and_then(|(_, validity)| validity))
     }
 
     /// A key from the ledger, and whether it is valid now.
-    async fn issued_key(&self, id: KeyId) -> Result<Result<(IssuedKey, Result<(), Invalid>), Invalid>, Error> {
+    async fn issued_key(
+        &self,
+        find: impl Fn(&Ledger) -> Result<&LedgerEntry, Invalid> + Clone + Send + 'static,
+    ) -> Result<Result<(IssuedKey, Result<(), Invalid>), Invalid>, Error> {
         self.settings.unconfirmed.check()?;
         self.settings.unfilled.check()?;
         let mut pauses = PAUSES.into_iter();
         loop {
-            let found = self
-                .driver
-                .look(move |node, now| node.ledger().entry(id).map(|entry| (entry.key.clone(), node.check_key(&entry.key, now))));
+            let find = find.clone();
+            let found =
+                self.driver.look(move |node, now| find(node.ledger()).map(|entry| (entry.key.clone(), node.check_key(&entry.key, now))));
             match (found.await?, pauses.next()) {
                 (Err(Invalid::Unknown), Some(pause)) => {
                     self.await_ledger().await?;
@@ -180,7 +192,7 @@ impl Service {
 
     /// Waits until this node has had the ledger of another node since its start, if there is one to ask. Until then it
     /// cannot tell a wrong credential from a new one, and a client would not try again after a 401.
-    pub(super) async fn await_ledger(&self) -> Result<(), Error> {
+    pub async fn await_ledger(&self) -> Result<(), Error> {
         for _ in 0..LEDGER_CHECKS {
             if self.driver.look(|node, _| node.acceptance() != Acceptance::Pending && node.has_compared_ledger()).await? {
                 return Ok(());

@@ -147,7 +147,7 @@ impl Denial {
             Self::Throttled => (
                 ErrorKind::Throttled(60),
                 "too-many-failed-logins",
-                "Too many logins with the root key have failed from this address, so the secret was not checked. Wait a minute, or \
+                "Too many logins with this key have failed from this address, so the secret was not checked. Wait a minute, or \
                  use an issued key."
                     .to_owned(),
             ),

@@ -71,7 +71,7 @@ impl Service {
             Err(why) => Err(why),
         };
         if let Err(why) = verdict {
-            self.on_invalid(why, sender, false).await;
+            self.on_invalid(why, sender, None).await;
         }
         Ok(verdict.map_or_else(|why| Principal::Rejected(Denial::Link(why)), Principal::Link))
     }

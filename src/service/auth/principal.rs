@@ -56,6 +56,12 @@ impl Principal {
         if let Self::Issued(key) = self { Some(key) } else { None }
     }
 
+    /// The number of its key if a person has chosen the secret, which may then be weak.
+    pub fn guessable_key(&self) -> Option<u64> {
+        let issued = self.issued_key().filter(|key| key.chosen_id.is_some());
+        if matches!(self, Self::Root) { Some(ROOT) } else { issued.map(|key| key.id.0) }
+    }
+
     /// Checks that the client has a valid key of any scope, or needs none.
     pub fn require_key(&self) -> Result<(), Denial> {
         match self {
@@ -75,7 +81,7 @@ impl Principal {
             (Self::Root | Self::Issued(_), Resource::Membership) => Err(Denial::NeedsAdminKey),
             (Self::Admin | Self::AdminSession | Self::Root, _) => Ok(Exposure::Private),
             (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
-            (Self::Link(shared), _) if right == Right::Read && shared.opens(resource) => Ok(Exposure::Shared),
+            (Self::Link(shared), _) if right.is_reading() && shared.opens(resource) => Ok(Exposure::Shared),
             _ => Err(self.refusal(right)),
         }
     }
@@ -107,11 +113,16 @@ fn is_in_scope(scope: &KeyScope, right: Right, resource: Resource<'_>) -> bool {
     match resource {
         Resource::Node | Resource::Blob(_) => scope.allows_everywhere(right),
         Resource::Membership | Resource::OwnerKey => false,
-        Resource::Bucket(bucket) => scope.allows(right, bucket, ""),
+        Resource::Bucket(bucket) => scope.allows_bucket(right, bucket),
         Resource::PartOf(bucket) if right == Right::Read => {
-            [Right::Read, Right::Create, Right::Delete].into_iter().any(|right| scope.allows_part_of(right, bucket))
+            [Right::Get, Right::List, Right::Create, Right::Delete].into_iter().any(|right| scope.allows_part_of(right, bucket))
         }
         Resource::PartOf(bucket) => scope.allows_part_of(right, bucket),
+        // Whoever may read a listing may also download or share all of it. Only the list right gives just the names.
+        Resource::Listing(_, bucket, prefix) if right == Right::Read => {
+            scope.allows(Right::Get, bucket, prefix) && scope.allows(Right::List, bucket, prefix)
+        }
+        Resource::Object(_, bucket, key) if right == Right::Read => scope.allows(Right::Get, bucket, key),
         Resource::Object(_, bucket, key) | Resource::Listing(_, bucket, key) => scope.allows(right, bucket, key),
     }
 }

@@ -4,12 +4,12 @@
 //! is not a guess, and does not count.
 //!
 //! 1. Beyond the limit for a minute, each failed login of an address is answered after a [`DELAY`].
-//! 2. A delay does not stop a client that guesses in parallel, and the operator may have chosen a weak root secret. So
-//!    an address that reaches the limit with wrong secrets for the root key is refused that key for the rest of the
-//!    minute, whether its secret is right or wrong.
-//! 3. All other secrets are random and cannot be guessed. So a valid admin key, issued key or link is never refused or
-//!    delayed, and a stranger cannot lock it out.
-//! 4. A connection whose previous request had the root key gets twice the limit. A stranger at the same address cannot
+//! 2. A delay does not stop a client that guesses in parallel, and a secret that a person has chosen may be weak: that
+//!    of the root key, or of a key with a chosen id. So an address that reaches the limit with wrong secrets for such a
+//!    key is refused that key for the rest of the minute, whether its secret is right or wrong.
+//! 3. All other secrets are random and cannot be guessed. So a valid admin key, generated key or link is never refused
+//!    or delayed, and a stranger cannot lock it out.
+//! 4. A connection whose previous request had that key gets twice the limit. A stranger at the same address cannot
 //!    use up the second half, unless a proxy sends the requests of both over one connection.
 
 use std::collections::BTreeMap;
@@ -46,8 +46,8 @@ pub struct Throttle {
 #[derive(Debug)]
 struct Window {
     since: Instant,
-    /// The failed logins of each subnet, separately for the root key (`true`) and for all other credentials.
-    counts: BTreeMap<(IpAddr, bool), u32>,
+    /// The failed logins of each subnet, separately for each key with a chosen secret and for all other credentials.
+    counts: BTreeMap<(IpAddr, Option<u64>), u32>,
     has_warned: bool,
 }
 
@@ -62,18 +62,18 @@ impl Throttle {
         Self { limit, window: Mutex::new(Window::new()), failed_logins: Counter::default() }
     }
 
-    /// Whether the sender has made too many guesses at the root key.
-    pub fn blocks_root(&self, sender: Sender) -> bool {
-        let limit = if sender.previous == Some(Client::Key(ROOT)) { self.limit.saturating_mul(2) } else { self.limit };
+    /// Whether the sender has made too many guesses at the key with that number.
+    pub fn blocks(&self, sender: Sender, key: u64) -> bool {
+        let limit = if sender.previous == Some(Client::Key(key)) { self.limit.saturating_mul(2) } else { self.limit };
         let window = self.window.lock();
-        let count = window.counts.get(&(subnet_of(sender.address), true));
+        let count = window.counts.get(&(subnet_of(sender.address), Some(key)));
         limit > 0 && count.is_some_and(|count| *count >= limit && window.since.elapsed() < WINDOW)
     }
 
-    /// Fails if the sender may not try the root key now. The result must not depend on the secret, so call this
+    /// Fails if the sender may not try that key now. The result must not depend on the secret, so call this
     /// immediately before or after the secret is checked, without waiting for the client in between.
-    pub async fn admit_root(&self, sender: Sender) -> Result<(), Denial> {
-        if !self.blocks_root(sender) {
+    pub async fn admit(&self, sender: Sender, key: u64) -> Result<(), Denial> {
+        if !self.blocks(sender, key) {
             return Ok(());
         }
         self.failed_logins.inc();
@@ -81,15 +81,15 @@ impl Throttle {
         Err(Denial::Throttled)
     }
 
-    /// Counts a failed login, and delays the caller if the sender is over the limit. `is_root` says that the client
-    /// named the root key.
-    pub async fn on_failed_login(&self, sender: Sender, is_root: bool) {
-        if self.count(sender.address, is_root) > self.limit && self.limit > 0 {
+    /// Counts a failed login, and delays the caller if the sender is over the limit. `key` is the key that the client
+    /// named, if it has a chosen secret.
+    pub async fn on_failed_login(&self, sender: Sender, key: Option<u64>) {
+        if self.count(sender.address, key) > self.limit && self.limit > 0 {
             tokio::time::sleep(DELAY).await;
         }
     }
 
-    fn count(&self, address: IpAddr, is_root: bool) -> u32 {
+    fn count(&self, address: IpAddr, key: Option<u64>) -> u32 {
         self.failed_logins.inc();
         let mut window = self.window.lock();
         if window.since.elapsed() >= WINDOW {
@@ -97,12 +97,12 @@ impl Throttle {
         } else if window.counts.len() >= MAX_ENTRIES {
             window.counts.clear();
         }
-        let count = *window.counts.entry((subnet_of(address), is_root)).and_modify(|count| *count = count.saturating_add(1)).or_insert(1);
+        let count = *window.counts.entry((subnet_of(address), key)).and_modify(|count| *count = count.saturating_add(1)).or_insert(1);
         let threshold = if self.limit == 0 { FAILED_LOGINS } else { self.limit };
         let is_first = count >= threshold && !std::mem::replace(&mut window.has_warned, true);
         drop(window);
         if is_first {
-            tracing::warn!(target: AUDIT, client = %address, count, root_key = is_root, "many failed logins from one address within a minute");
+            tracing::warn!(target: AUDIT, client = %address, count, root_key = key == Some(ROOT), "many failed logins from one address within a minute");
         }
         count
     }
@@ -117,10 +117,10 @@ mod tests {
     }
 
     /// Fails to log in so many times, and returns the seconds that this took.
-    async fn guess(throttle: &Throttle, sender: Sender, is_root: bool, times: u32) -> u64 {
+    async fn guess(throttle: &Throttle, sender: Sender, key: Option<u64>, times: u32) -> u64 {
         let start = Instant::now();
         for _ in 0..times {
-            throttle.on_failed_login(sender, is_root).await;
+            throttle.on_failed_login(sender, key).await;
         }
         start.elapsed().as_secs()
     }
@@ -128,38 +128,38 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_guesses_at_the_root_key_block_it_and_only_for_their_subnet_and_minute() {
         let (throttle, stranger) = (Throttle::new(3), at("2001:db8::1"));
-        assert_eq!(guess(&throttle, stranger, false, 10).await, 7);
-        assert!(!throttle.blocks_root(stranger));
-        guess(&throttle, stranger, true, 3).await;
-        assert_eq!([stranger, at("2001:db8::2"), at("2001:db8:1::1")].map(|sender| throttle.blocks_root(sender)), [true, true, false]);
+        assert_eq!(guess(&throttle, stranger, None, 10).await, 7);
+        assert!(!throttle.blocks(stranger, ROOT));
+        guess(&throttle, stranger, Some(ROOT), 3).await;
+        assert_eq!([stranger, at("2001:db8::2"), at("2001:db8:1::1")].map(|sender| throttle.blocks(sender, ROOT)), [true, true, false]);
         tokio::time::advance(WINDOW).await;
-        assert!(!throttle.blocks_root(stranger));
+        assert!(!throttle.blocks(stranger, ROOT));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_had_the_root_key_keeps_it_until_it_guesses_too() {
         let (throttle, stranger) = (Throttle::new(3), at("192.0.2.1"));
         let operator = Sender { previous: Some(Client::Key(ROOT)), ..stranger };
-        guess(&throttle, stranger, true, 3).await;
+        guess(&throttle, stranger, Some(ROOT), 3).await;
         for _ in 0..10 {
-            assert!(throttle.admit_root(stranger).await.is_err() && throttle.admit_root(operator).await.is_ok());
+            assert!(throttle.admit(stranger, ROOT).await.is_err() && throttle.admit(operator, ROOT).await.is_ok());
         }
-        guess(&throttle, operator, true, 3).await;
-        assert!(throttle.blocks_root(operator));
+        guess(&throttle, operator, Some(ROOT), 3).await;
+        assert!(throttle.blocks(operator, ROOT));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_limit_of_zero_only_counts() {
         let (throttle, stranger) = (Throttle::new(0), at("192.0.2.1"));
-        assert_eq!(guess(&throttle, stranger, true, 100).await, 0);
-        assert_eq!((throttle.blocks_root(stranger), throttle.failed_logins.get()), (false, 100));
+        assert_eq!(guess(&throttle, stranger, Some(ROOT), 100).await, 0);
+        assert_eq!((throttle.blocks(stranger, ROOT), throttle.failed_logins.get()), (false, 100));
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_table_is_bounded() {
         let throttle = Throttle::new(3);
         for number in 0..20_000_u32 {
-            throttle.count(number.to_be_bytes().into(), false);
+            throttle.count(number.to_be_bytes().into(), None);
         }
         assert!(throttle.window.lock().counts.len() <= MAX_ENTRIES);
     }

@@ -20,6 +20,7 @@ fn change(world: &mut World, host: usize, change: LedgerChange) {
 fn issue(world: &mut World, host: usize, expulsions: usize) -> KeyId {
     let (id, issuer, scope) = (KeyId(world.now()), world.id(host), KeyScope::parse(["write:photos"]).expect("a permission"));
     let key = IssuedKey {
+        chosen_id: None,
         id,
         secret: Secret::new("secret"),
         name: String::new(),
