@@ -10,9 +10,9 @@ use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
 
 use super::client::collect;
+use super::credentials::login::read_key;
 use super::error::{CommandError, Tally};
 use super::list::delete;
-use super::login::read_key;
 use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 

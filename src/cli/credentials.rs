@@ -13,6 +13,7 @@
 
 mod environment;
 mod local_node;
+pub(crate) mod login;
 pub(crate) mod logins;
 
 use std::path::Path;

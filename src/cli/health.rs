@@ -1,6 +1,7 @@
 //! Asks whether the network's data is safe, and lists the files that are not, for `doctor`, `ls`, `forget`,
 //! `recover` and `salvage`.
 
+pub(crate) mod recover;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
 

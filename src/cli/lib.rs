@@ -5,13 +5,12 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `credentials`, `login` | which node is called, which key is sent, and saved keys |
-//! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets and sites |
+//! | `credentials` | which node is called, which key is sent, and saved keys |
+//! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets, sites and their caches |
 //! | `network`, `doctor`, `placement`, `disks` | members, diagnosis, replication settings, the disks of a node |
-//! | `health`, `recover` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
+//! | `health` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
-//! | `secret`, `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
-//! | `purge` | the cache in front of origins |
+//! | `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
 //! | `messages` | the message history |
 //! | `usage` | the overview in `--help`, short forms, manual pages and the reference |
 //! | `screen`, `error` | output, and exit codes |
@@ -26,16 +25,12 @@ mod error;
 mod get;
 mod health;
 mod list;
-mod login;
 mod messages;
 mod network;
 mod owners;
 mod placement;
-mod purge;
 mod put;
-mod recover;
 mod screen;
-mod secret;
 mod shares;
 mod site;
 pub mod usage;
@@ -47,6 +42,11 @@ use error::{CommandError, Tally};
 use gossip_cdn_client::{address, client, connector};
 use health::{salvage, scrub};
 use screen::Screen;
+
+use self::credentials::login;
+use self::health::recover;
+use self::owners::secret;
+use self::site::purge;
 
 /// The exit code for wrong usage, including a configuration value out of range.
 pub const USAGE: i32 = 2;

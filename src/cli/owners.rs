@@ -1,5 +1,7 @@
 //! The commands that control who belongs to a closed (invitation-only) network: `invite` and `member expel`.
 
+pub(crate) mod secret;
+
 use std::collections::BTreeSet;
 
 use awc::http::Method;

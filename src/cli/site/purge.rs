@@ -4,10 +4,10 @@ use awc::http::Method;
 use clap::Args;
 use gossip_cdn_schema::cache::PurgeResponse;
 
-use super::client::{collect, with_query};
-use super::error::{CommandError, Tally};
-use super::screen::{Screen, printable};
-use super::{Connection, Outcome};
+use crate::client::{collect, with_query};
+use crate::error::{CommandError, Tally};
+use crate::screen::{Screen, printable};
+use crate::{Connection, Outcome};
 
 /// Arguments of `purge`.
 #[derive(Debug, Args)]

@@ -6,10 +6,10 @@ use gossip_cdn_model::admission::NetworkSecret;
 use gossip_cdn_platform::clock;
 use gossip_cdn_schema::members::NetworkSettings;
 
-use super::error::{CommandError, Tally};
-use super::screen::{Screen, printable};
-use super::shares::is_local;
-use super::{Connection, Outcome};
+use crate::error::{CommandError, Tally};
+use crate::screen::{Screen, printable};
+use crate::shares::is_local;
+use crate::{Connection, Outcome};
 
 /// Arguments of `secret`.
 #[derive(Debug, Args)]

@@ -6,13 +6,13 @@ use clap::Args;
 use console::Term;
 use gossip_cdn_schema::access::CallerResponse;
 
-use super::Outcome;
-use super::address::NodeUrl;
-use super::client::Client;
-use super::credentials::logins::Logins;
-use super::credentials::{Key, asks_for_key};
-use super::error::{CommandError, Tally};
-use super::screen::{Screen, printable};
+use crate::Outcome;
+use crate::address::NodeUrl;
+use crate::client::Client;
+use crate::credentials::logins::Logins;
+use crate::credentials::{Key, asks_for_key};
+use crate::error::{CommandError, Tally};
+use crate::screen::{Screen, printable};
 
 /// Arguments of `login`.
 #[derive(Debug, Args)]

@@ -7,11 +7,11 @@ use clap::Args;
 use gossip_cdn_schema::members::{AbsentVoter, RecoveryResponse};
 use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
 
-use super::client::{Client, collect, explain};
-use super::error::{CommandError, Tally};
-use super::health::{self, Listing};
-use super::screen::{Screen, printable};
-use super::{Connection, Outcome};
+use crate::client::{Client, collect, explain};
+use crate::error::{CommandError, Tally};
+use crate::health::{self, Listing};
+use crate::screen::{Screen, printable};
+use crate::{Connection, Outcome};
 
 /// How long a node may take to recover. It first fetches the records of every survivor.
 const RECOVERING: Duration = Duration::from_secs(3600);
