@@ -13,6 +13,7 @@ mod reachability;
 mod readiness;
 mod storage;
 mod versions;
+mod webhooks;
 
 use std::time::Duration;
 
@@ -152,6 +153,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
         Ok(found) => findings.extend(found),
         Err(error) => findings.push(Finding::fault("members", error.to_string(), "see the other checks and the node's log")),
     }
+    findings.extend(webhooks::check(client).await);
     findings.extend(origins::check(&status.cache));
     findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
     findings.extend([exposed, plain_keys, certificate, failed_jobs].into_iter().filter_map(|check| check(&status)));

@@ -11,6 +11,7 @@
 //! | `health` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
 //! | `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
+//! | `webhooks` | the receivers of bucket events |
 //! | `messages` | the message history |
 //! | `usage` | the overview in `--help`, short forms, manual pages and the reference |
 //! | `screen`, `error` | output, and exit codes |
@@ -34,6 +35,7 @@ mod screen;
 mod shares;
 mod site;
 pub mod usage;
+mod webhooks;
 
 use address::NodeUrl;
 use clap::Subcommand;
@@ -152,6 +154,9 @@ pub enum ClientCommand {
     /// List, add and remove the disks of a node
     #[command(subcommand, after_help = "Example: gossip-cdn disk add /mnt/disk4")]
     Disk(disks::DiskCommand),
+    /// Name the receivers of bucket events, and show their queues
+    #[command(subcommand, after_help = "Example: gossip-cdn webhook set thumbnails https://app.example.org/events")]
+    Webhook(webhooks::WebhookCommand),
 }
 
 /// The subcommands of `blob`.
@@ -264,6 +269,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Member(MemberCommand::Drain(arguments)) => placement::drain(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Scrub(arguments)) => scrub::run(&screen, arguments).await,
         ClientCommand::Disk(command) => disks::run(&screen, command).await,
+        ClientCommand::Webhook(command) => webhooks::run(&screen, command).await,
         ClientCommand::Login(arguments) => login::login(&screen, arguments).await,
         ClientCommand::Logout(arguments) => login::logout(&screen, arguments),
         ClientCommand::Share(arguments) => shares::share(&screen, arguments).await,

@@ -16,7 +16,7 @@ pub use self::reference::{reference, write_manual};
 /// The headings of the overview, and the commands under each.
 const HEADINGS: [(&str, &[&str]); 6] = [
     ("Servers", &["demo", "node", "bootstrap"]),
-    ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
+    ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob", "webhook"]),
     ("Web sites and caches", &["publish", "site", "purge"]),
     ("Access", &["login", "logout", "key", "secret", "invite"]),
     ("Operation", &["doctor", "status", "ready", "member", "disk", "data", "backup", "restore"]),

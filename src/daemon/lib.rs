@@ -23,6 +23,7 @@ mod remote_tier;
 mod restore;
 mod router;
 mod tls;
+mod webhooks;
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener};
@@ -446,6 +447,8 @@ fn spawn_service_jobs(
     jobs.spawn("expiry", move || expire(make()));
     let make = service.clone();
     jobs.spawn("abandoned-uploads", move || sweep_uploads(make()));
+    let make = service.clone();
+    jobs.spawn("webhooks", move || webhooks::run(make()));
     let make = service.clone();
     jobs.spawn("links", async move || make().watch_links().await);
     let make = service.clone();

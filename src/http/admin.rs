@@ -17,3 +17,4 @@ pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub(crate) mod sites;
 pub(crate) mod status;
+pub(crate) mod webhooks;

@@ -181,6 +181,10 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(access_keys::whoami);
     routes.add(access_keys::begin_session);
     routes.add(access_keys::end_session);
+    routes.add(admin::webhooks::list_webhooks);
+    routes.add(admin::webhooks::put_webhook);
+    routes.add(admin::webhooks::remove_webhook);
+    routes.add(admin::webhooks::reset_webhook);
     routes.add(shares::share);
     routes.add(shares::unshare);
     routes.add(messages::list);

@@ -13,6 +13,7 @@
 pub mod access;
 mod config;
 pub mod cors;
+pub mod events;
 pub mod lifecycle;
 pub mod policy;
 pub mod site;
@@ -94,6 +95,8 @@ impl BucketSettings {
             Err(ObjectError::SettingsTooLarge)
         } else if self.config.public.iter().any(has_control) {
             Err(ObjectError::Key)
+        } else if events::EventRule::check_all(&self.config.events).is_err() {
+            Err(ObjectError::Inconsistent)
         } else {
             Ok(())
         }

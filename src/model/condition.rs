@@ -14,6 +14,7 @@ use crate::object::edit::Edit;
 use crate::record::Record;
 use crate::record::json;
 use crate::stamp::Stamp;
+use crate::system::SystemRecord;
 use crate::vector_clock::VectorClock;
 use crate::version::{Content, Payload, PayloadKind, VersionId};
 
@@ -26,12 +27,26 @@ pub enum Change {
     Configure(Arc<BucketSettings>),
     /// Begin a multipart upload.
     Begin(Arc<Upload>),
+    /// Write a system record.
+    System(Arc<SystemRecord>),
     /// Delete the blob.
     Delete,
     /// Write the content of that live version again, over all others.
     Restore(VersionId),
     /// Change the versions of an object without new bytes.
     Edit(Box<Edit>),
+}
+
+/// Where a write comes from, as far as its change does not show that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// A browser's form.
+    Form,
+    /// The copy of another object.
+    Copy,
+    /// A lifecycle rule.
+    Lifecycle,
 }
 
 /// The text tells changes apart, and is part of the names of requests.
@@ -41,6 +56,7 @@ impl fmt::Display for Change {
             Self::Put(payload) => write!(f, "put {}", payload.hash),
             Self::Configure(settings) => write!(f, "configure {}", ContentHash::of(&json::to_bytes(settings))),
             Self::Begin(upload) => write!(f, "begin {}", upload.id),
+            Self::System(record) => write!(f, "system {}", ContentHash::of(&json::to_bytes(record))),
             Self::Delete => f.write_str("delete"),
             Self::Restore(version) => write!(f, "restore {version}"),
             Self::Edit(edit) => write!(f, "edit {:?}", edit.action),
@@ -284,6 +300,7 @@ impl Change {
             Self::Put(payload) => Ok(Content::Payload(payload.clone())),
             Self::Configure(settings) => Ok(Content::Bucket(Arc::clone(settings))),
             Self::Begin(upload) => Ok(Content::Upload(Arc::clone(upload))),
+            Self::System(record) => Ok(Content::System(Arc::clone(record))),
             Self::Delete => Ok(Content::Tombstone),
             Self::Edit(edit) => edit.annotated(before.winner().ok_or(Rejection::Unknown)?).map(Content::Payload),
             Self::Restore(version) => {

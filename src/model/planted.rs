@@ -188,6 +188,10 @@ bugs! {
     VisibleEarly = "visible-early",
     /// A client can write any payload under the GUID of a key.
     KeyUnchecked = "key-unchecked",
+    /// A slot keeps only the last of its events for a webhook.
+    EventOverwritten = "event-overwritten",
+    /// The resolution of a conflict makes the event of the request that has met it.
+    ResolutionAnnounced = "resolution-announced",
     /// A write in a bucket with versioning does not archive the version that it replaces.
     VersionNotArchived = "version-not-archived",
     /// A store releases the bytes of a replaced version before it has the archived record.

@@ -208,6 +208,7 @@ pub fn content_size(content: &Content) -> usize {
         Content::Payload(Payload { media_type, kind: PayloadKind::Object(object), .. }) => text_size(media_type) + json::size(object),
         Content::Payload(Payload { media_type, kind: PayloadKind::Part(part), .. }) => text_size(media_type) + json::size(part),
         Content::Upload(upload) => json::size(upload),
+        Content::System(record) => json::size(record),
         Content::DeleteMarker(marker) => json::size(marker),
         Content::Bucket(settings) => json::size(settings),
     };

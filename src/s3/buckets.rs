@@ -3,6 +3,7 @@
 pub(crate) mod acl;
 pub(crate) mod cors;
 pub(crate) mod encryption;
+pub(crate) mod events;
 pub(crate) mod lifecycle;
 pub(crate) mod policy;
 

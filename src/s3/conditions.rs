@@ -1,7 +1,7 @@
 //! Applies the preconditions of an S3 request, which [`gossip_cdn_schema::preconditions`] parses and evaluates, and adds
 //! those that only S3 has.
 
-use gossip_cdn_protocol::model::condition::{Condition, Precondition};
+use gossip_cdn_protocol::model::condition::{Cause, Condition, Precondition};
 use gossip_cdn_schema::preconditions::{Preconditions, ReadOutcome};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::WriteOptions;
@@ -84,8 +84,13 @@ pub(super) fn write_options(call: &Call, condition: Condition) -> WriteOptions {
         // The SDKs of AWS give all attempts of a request this name.
         name: call.header("amz-sdk-invocation-id").filter(|name| !name.is_empty()).map(str::to_owned),
         awaits_visibility: true,
+        cause: cause_of(call),
         ..WriteOptions::default()
     }
+}
+
+fn cause_of(call: &Call) -> Option<Cause> {
+    if call.form.get().is_some() { Some(Cause::Form) } else { call.header("x-amz-copy-source").map(|_| Cause::Copy) }
 }
 
 /// Why an object was not written. S3 answers `If-Match` with 404 if there is no object.

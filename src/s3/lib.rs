@@ -16,7 +16,7 @@
 //! | `marks`, `validation`, `access`, `login` | recognising and validating requests; signatures and access control; failed logins |
 //! | `parameters` | the headers, query parameters and XML elements that each operation understands |
 //! | `xml`, `caching` | digests of XML request bodies; what shared caches may store |
-//! | `buckets`, `list` | buckets with their ACLs, policies, CORS and lifecycle rules; lists of their keys |
+//! | `buckets`, `list` | buckets with their ACLs, policies, CORS, lifecycle rules and events; lists of their keys |
 //! | `versions`, `tags` | versioning and object lock; tags |
 //! | `read`, `write`, `copy`, `conditions`, `checksums` | objects |
 //! | `multipart`, `completion` | multipart uploads |
@@ -73,7 +73,7 @@ use send_wrapper::SendWrapper;
 use self::access::On;
 pub use self::bridge::serve;
 pub use self::buckets::cors::Cors;
-use self::buckets::{acl, cors, encryption, lifecycle, policy};
+use self::buckets::{acl, cors, encryption, events, lifecycle, policy};
 use self::errors::{ApiError, api_error};
 pub use self::minio::MinioRequest;
 pub use self::validation::{is_s3, may_be_forwarded};
@@ -176,6 +176,8 @@ operations! {
     lifecycle::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput) -> GetBucketLifecycleConfigurationOutput: Read on Bucket;
     lifecycle::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput) -> PutBucketLifecycleConfigurationOutput: Admin on Bucket;
     lifecycle::delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput: Admin on Bucket;
+    events::get_bucket_notification_configuration(GetBucketNotificationConfigurationInput) -> GetBucketNotificationConfigurationOutput: Read on Bucket;
+    events::put_bucket_notification_configuration(PutBucketNotificationConfigurationInput) -> PutBucketNotificationConfigurationOutput: Admin on Bucket;
     tags::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput: Read on Bucket;
     tags::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput: Admin on Bucket;
     tags::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput: Admin on Bucket;

@@ -28,3 +28,4 @@ pub mod site;
 pub mod size;
 pub mod status;
 pub mod time;
+pub mod webhooks;

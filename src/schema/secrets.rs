@@ -17,7 +17,7 @@ pub struct NodeSecret {
 const STORE: &[&str] = &["store.redb", "journal"];
 
 /// All of them.
-pub const SECRETS: [NodeSecret; 8] = [
+pub const SECRETS: [NodeSecret; 9] = [
     NodeSecret {
         name: "the node's own key, which signs its shared links",
         files: &["store.redb", "journal", "joining.json"],
@@ -31,6 +31,7 @@ pub const SECRETS: [NodeSecret; 8] = [
         files: STORE,
         remedy: Some("replace it as \"If a machine is stolen\" in docs/running.md describes, or the thief can add nodes"),
     },
+    NodeSecret { name: "the tokens and secrets of webhooks", files: STORE, remedy: Some("set new ones with `gossip-cdn apply`") },
     NodeSecret { name: "the root key", files: &["link-aliases"], remedy: Some("set a new one on all nodes") },
     NodeSecret {
         name: "the certificates that it has served, and its account at their authority",

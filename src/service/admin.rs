@@ -14,6 +14,7 @@ pub mod disks;
 mod invitations;
 mod map;
 mod members;
+mod owner_settings;
 mod secret;
 mod snapshot;
 mod status;

@@ -446,7 +446,7 @@ impl From<Rejection> for Error {
             Rejection::MetadataTooLarge => Self::Object(ObjectError::HeadersTooLarge),
             Rejection::GuestCoordinates => Self::BucketState(
                 "A guest's node orders the writes at the moment, and cannot make versions or edit objects for another owner. \
-                 Versioning needs a network in which no guest votes."
+                 Versioning and events need a network in which no guest votes."
                     .to_owned(),
             ),
             Rejection::NoRoom => Self::NetworkFull,

@@ -13,6 +13,7 @@
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
 //! | [`multipart`], [`jobs`] | multipart uploads; background jobs, and which node runs one |
 //! | [`sites`] | the records and host names of sites, and their releases |
+//! | [`webhooks`] | the receivers of bucket events, and their queues |
 //! | [`messages`] | sending, listing and following messages |
 //! | [`pools`] | the limited resources that clients share |
 //! | [`admin`] | what operators see and change: the status, members, invitations |
@@ -44,6 +45,7 @@ pub mod salvage;
 mod settings;
 pub mod shutdown;
 pub mod sites;
+pub mod webhooks;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::model::blocks::upload::UploadId;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::system::EventBatch;
 use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};
 use redb::Error;
 
@@ -59,13 +60,16 @@ pub fn version_cost(payload: &Payload) -> u64 {
 }
 
 impl BucketUsage {
-    /// The usage of one record.
+    /// The usage of one record. The queue of a webhook is counted like a bucket, with its events as objects.
     fn of(record: &Record) -> Self {
+        if let Some(batch) = EventBatch::of(record) {
+            return Self { objects: batch.events.len() as u64, bytes: 0 };
+        }
         let costs = record.versions().iter().map(|version| match &version.content {
             Content::Payload(payload) => version_cost(payload),
             Content::DeleteMarker(marker) => RECORD_OVERHEAD + marker.key.len() as u64,
             Content::Upload(upload) => record_cost(&upload.media_type, Some(&upload.object)),
-            Content::Tombstone | Content::Bucket(_) => 0,
+            Content::Tombstone | Content::Bucket(_) | Content::System(_) => 0,
         });
         let is_current = record.winner().is_some_and(|winner| winner.object().is_some() && !winner.content.is_archived());
         Self { objects: is_current.into(), bytes: costs.fold(0, u64::saturating_add) }
@@ -76,6 +80,11 @@ impl Store {
     /// What the records say that a bucket holds.
     pub fn bucket_usage(&self, owner: OwnerId, bucket: &str) -> Result<BucketUsage, StoreError> {
         reading(|| stored(&self.shared.view()?, &index_key(owner, bucket, "")).map(Into::into))
+    }
+
+    /// How many events wait for a webhook.
+    pub fn waiting_events(&self, owner: OwnerId, webhook: &str) -> Result<u64, StoreError> {
+        reading(|| Ok(BucketUsage::from(stored(&self.shared.view()?, &index_key(owner, "", webhook))?).objects))
     }
 
     /// The bytes of a bucket's unfinished multipart uploads.
@@ -134,6 +143,9 @@ fn row_of(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
     if !blob.is_hidden() {
         let (bucket, _) = record.place().filter(|(_, key)| !key.is_empty())?;
         return Some(index_key(blob.owner()?, bucket, ""));
+    }
+    if let Some(batch) = EventBatch::of(record) {
+        return Some(index_key(blob.owner()?, "", &batch.webhook));
     }
     let content = &record.winner()?.content;
     let of_part = || Some(&content.payload()?.part()?.multipart.as_ref()?.bucket);

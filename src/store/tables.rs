@@ -6,6 +6,7 @@
 
 pub(super) mod digest;
 pub(super) mod encoding;
+pub(super) mod events;
 pub(super) mod indexes;
 pub(super) mod inline;
 pub(super) mod retained;
@@ -173,6 +174,8 @@ tables! {
     39 SHARDS: &[u8; 35] => &[u8; 32], "shards_v1";
     /// The same by payload, each with its block and the hashes of all shards of its code: see [`super::shards`].
     40 SHARD_FILES: &[u8; 32] => (&[u8; 32], &[u8]), "shard_files_v1";
+    /// The batches of bucket events that wait for their delivery: see [`events`].
+    41 EVENTS: &[u8] => (), "events_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

@@ -55,6 +55,7 @@ pub(crate) async fn metrics(
     state.requests.register(&mut registry);
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
+    super::webhooks::register(&mut registry, &service.webhook_queues()?);
     disk(&mut registry, store);
     further_disks(&mut registry, &service.disks());
     crate::origins::register(&mut registry, &sites.describe_cache());

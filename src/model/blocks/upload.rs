@@ -131,11 +131,7 @@ impl UploadId {
     /// The GUID of its part with that number. That of an ordered part counts as the GUID of a key
     /// ([`BlobId::is_of_key`]), because the same rules release its blocks.
     pub fn part(self, owner: OwnerId, number: u16) -> BlobId {
-        // No bucket has the empty name.
-        let of_key = BlobId::of_key(owner, "", &format!("{self} {number}")).0.into_bytes();
-        let mut bytes = if self.is_ordered() { of_key } else { BlobId::random(owner, of_key).0.into_bytes() };
-        bytes[8] |= HIDDEN;
-        BlobId(Uuid::from_bytes(bytes))
+        BlobId::hidden(owner, &format!("{self} {number}"), self.is_ordered())
     }
 }
 
@@ -166,7 +162,16 @@ impl UploadPart {
 }
 
 impl BlobId {
-    /// Whether it belongs to an upload or to a part.
+    /// The GUID of the hidden record with that name.
+    pub(crate) fn hidden(owner: OwnerId, name: &str, is_ordered: bool) -> Self {
+        // No bucket has the empty name.
+        let of_key = Self::of_key(owner, "", name).0.into_bytes();
+        let mut bytes = if is_ordered { of_key } else { Self::random(owner, of_key).0.into_bytes() };
+        bytes[8] |= HIDDEN;
+        Self(Uuid::from_bytes(bytes))
+    }
+
+    /// Whether it belongs to an upload, to a part, or to a [system record](crate::system).
     pub fn is_hidden(self) -> bool {
         self.owner().is_some() && self.0.as_bytes()[8] & HIDDEN == HIDDEN
     }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::PublicAccessBlock;
 use super::cors::CorsRules;
+use super::events::EventRule;
 use super::lifecycle::Lifecycle;
 use super::policy::{Policy, matches_any};
 use super::site::{FileSource, SiteSettings};
@@ -69,6 +70,9 @@ pub struct BucketConfig {
     /// Whether new objects are stored as they are, even if compression would save space.
     #[serde(skip_serializing_if = "is_default")]
     pub is_uncompressed: bool,
+    /// Which events go to which webhooks.
+    #[serde(skip_serializing_if = "is_default")]
+    pub events: Vec<EventRule>,
     /// The tags of the bucket.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: Tags,
@@ -171,6 +175,7 @@ impl BucketConfig {
             transition_minimum: self.transition_minimum,
             wants_encryption: self.wants_encryption || other.wants_encryption,
             is_uncompressed: self.is_uncompressed,
+            events: self.events,
             tags: self.tags,
         }
     }

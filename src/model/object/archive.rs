@@ -64,7 +64,7 @@ pub enum ArchiveLink {
 }
 
 /// The id of a version of an object: `null`, or 16 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ObjectVersionId {
     /// The one version of a key that was written while versioning was off or suspended.
     Null,

@@ -18,7 +18,7 @@ pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// The length of [`to_bytes`].
-pub(crate) fn size(value: &impl Serialize) -> usize {
+pub fn size(value: &impl Serialize) -> usize {
     let mut counter = Counter(0);
     serde_json::to_writer(&mut counter, value).expect("a record serializes to JSON because all map keys are strings");
     counter.0

@@ -1,5 +1,5 @@
 //! What a version says: a blob, an object, a delete marker, the settings of a bucket, an unfinished upload or a part
-//! of one, or a delete (proposal 0054).
+//! of one, a system record, or a delete (proposal 0054).
 //!
 //! 1. Every property is a typed field. Content with an unknown field, or with a value of the wrong type, does not parse
 //!    at all. So a lock or a policy is never taken for absent because it cannot be read.
@@ -19,6 +19,7 @@ use crate::ids::{BlobId, ContentHash, Sha256Digest};
 use crate::object::archive::{DeleteMarker, ObjectVersionId};
 use crate::object::{Object, ObjectError, check_place};
 use crate::record::json::is_default;
+use crate::system::SystemRecord;
 use crate::time::WallTime;
 
 /// The content that a version gives its GUID.
@@ -35,6 +36,8 @@ pub enum Content {
     Bucket(Arc<BucketSettings>),
     /// An unfinished multipart upload.
     Upload(Arc<Upload>),
+    /// What the nodes keep for themselves.
+    System(Arc<SystemRecord>),
 }
 
 /// The description of a blob or an object: what its uploader said, and what the node measured.
@@ -105,6 +108,11 @@ impl Content {
         if let Self::Upload(upload) = self { Some(upload) } else { None }
     }
 
+    /// The system record, if it is one.
+    pub fn system(&self) -> Option<&SystemRecord> {
+        if let Self::System(record) = self { Some(record) } else { None }
+    }
+
     /// The upload that it belongs to, and its number there, if it is hidden. An [`Upload`] has the number 0.
     pub fn place_in_upload(&self) -> Option<(UploadId, u16)> {
         let part = self.payload().and_then(Payload::part).map(|part| (part.upload, part.number));
@@ -124,7 +132,7 @@ impl Content {
     /// The name of its bucket, and its key. The settings of a bucket have the empty key.
     pub fn place(&self) -> Option<(&str, &str)> {
         match self {
-            Self::Tombstone | Self::Upload(_) => None,
+            Self::Tombstone | Self::Upload(_) | Self::System(_) => None,
             Self::Payload(payload) => payload.object().map(|object| (object.bucket.as_str(), object.key.as_str())),
             Self::DeleteMarker(marker) => Some((&marker.bucket, &marker.key)),
             Self::Bucket(settings) => Some((&settings.name, "")),
@@ -136,7 +144,7 @@ impl Content {
         match self {
             Self::Payload(payload) => payload.object().map(Object::version_id),
             Self::DeleteMarker(marker) => Some(marker.version_id()),
-            Self::Tombstone | Self::Bucket(_) | Self::Upload(_) => None,
+            Self::Tombstone | Self::Bucket(_) | Self::Upload(_) | Self::System(_) => None,
         }
     }
 
@@ -171,6 +179,10 @@ impl Content {
 
     /// Checks that a version of that GUID may have this content, and the limits of everything in a bucket.
     pub fn fits(&self, blob: BlobId) -> Result<(), ObjectError> {
+        if let Some(record) = self.system() {
+            blob.owner().filter(|owner| record.blob(*owner) == blob).ok_or(ObjectError::Misplaced)?;
+            return if record.is_well_formed() { Ok(()) } else { Err(ObjectError::Inconsistent) };
+        }
         if let Some((upload, number)) = self.place_in_upload() {
             blob.owner().filter(|owner| upload.part(*owner, number) == blob).ok_or(ObjectError::Misplaced)?;
             self.payload().and_then(Payload::part).map_or(Ok(()), UploadPart::validate)?;
@@ -193,7 +205,7 @@ impl Content {
                 if object.parts.add_up_to(*size) { Ok(()) } else { Err(ObjectError::Inconsistent) }
             }
             Self::Bucket(settings) => settings.validate(),
-            Self::Tombstone | Self::Payload(_) | Self::DeleteMarker(_) | Self::Upload(_) => check_place(bucket, key),
+            Self::Tombstone | Self::Payload(_) | Self::DeleteMarker(_) | Self::Upload(_) | Self::System(_) => check_place(bucket, key),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::model::blocks::upload::Heir;
-use crate::model::condition::{Change, Condition, Rejection};
+use crate::model::condition::{Cause, Change, Condition, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::layout::NoPlace;
@@ -25,6 +25,8 @@ pub struct Write {
     pub sources: Vec<BlobId>,
     /// For the removal or replacement of a plain part, the record that may have taken over its blocks.
     pub heir: Option<Box<Heir>>,
+    /// Where it comes from, unless that is an ordinary request.
+    pub cause: Option<Cause>,
     /// The preconditions.
     pub condition: Condition,
     /// The client's name for an ordered write. All attempts with the same name, blob and bytes get one answer at any
@@ -42,7 +44,7 @@ impl Write {
     /// A write without a condition or a name, which waits for no more copies than its bucket demands.
     pub fn new(blob: Option<BlobId>, change: Change) -> Self {
         let (sources, condition) = Default::default();
-        Self { blob, change, sources, heir: None, condition, name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
+        Self { blob, change, sources, heir: None, cause: None, condition, name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
     }
 
     /// Whether it takes over the blocks of plain parts.
@@ -55,7 +57,7 @@ impl Write {
         let named = match &self.change {
             Change::Put(payload) => payload.object().map(|object| object.bucket.as_str()),
             Change::Configure(settings) => Some(settings.name.as_str()),
-            Change::Begin(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => None,
+            Change::Begin(_) | Change::System(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => None,
         };
         named.or(self.bucket.as_deref())
     }

@@ -12,7 +12,7 @@ use crate::log::outcome::RequestId;
 use crate::log::rpc::validate_accepted;
 use crate::model::admission::Seal;
 use crate::model::blocks::MAX_BLOCKS;
-use crate::model::condition::Condition;
+use crate::model::condition::{Cause, Condition};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::object::edit::Edit;
@@ -60,6 +60,9 @@ pub struct WriteRequest {
     /// The change, if it is an edit. The content is a tombstone then, and has no meaning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edit: Option<Box<Edit>>,
+    /// Where it comes from, unless that is an ordinary request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
 }
 
 fn is_unconditional(condition: &Condition) -> bool {

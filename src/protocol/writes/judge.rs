@@ -13,6 +13,7 @@
 //! 6. A write that takes blocks over has no pin, so it succeeds only while live versions of its sources name them all.
 //! 7. A rejection waits while a plain write of its key is not durable here. A crash could undo the reason otherwise.
 
+mod outbox;
 mod versioning;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::RngExt;
 use uuid::Uuid;
 
+use self::outbox::EventOutbox;
 use self::versioning::{Stop, Versions};
 use super::queue::{Queue, Queued};
 use super::{Context, may_write};
@@ -58,6 +60,7 @@ struct Judge {
     /// The settings that were read last from the records. The requests of a slot usually go to one bucket.
     settings: Option<(BlobId, Record)>,
     is_majority_full: bool,
+    events: EventOutbox,
 }
 
 /// The versions that a request's turn has made, unsigned, by their blobs.
@@ -80,7 +83,7 @@ pub(super) fn next_slot(
     let Some(log) = cx.log_writer_id().filter(|_| !is_held_back) else { return Ok(None) };
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
-    let mut judge = Judge { log, unmerged, settings: None, is_majority_full };
+    let mut judge = Judge { log, unmerged, settings: None, is_majority_full, events: EventOutbox::default() };
     let mut slot = Outcomes { period: cx.log.tail().next_period(cx.now.instant), list: vec![] };
     let (mut bytes, mut void) = (0, Vec::new());
     for queued in queue.iter() {
@@ -91,7 +94,10 @@ pub(super) fn next_slot(
         {
             continue;
         }
-        if must_wait || slot.list.len() + MAX_OUTCOMES > MAX_BATCH || bytes >= BATCH_BUDGET {
+        if must_wait
+            || slot.list.len() + MAX_OUTCOMES + judge.events.most_outcomes() > MAX_BATCH
+            || bytes + judge.events.weight() >= BATCH_BUDGET
+        {
             break;
         }
         let outcomes = judge.outcomes(cx, queued, slot.period)?;
@@ -104,6 +110,9 @@ pub(super) fn next_slot(
             slot.list.push(outcome);
         }
     }
+    // A write must not be decided without its events.
+    let Some(batches) = judge.event_batches(cx) else { return Ok(None) };
+    slot.list.extend(batches);
     // A requester learns from the new period that its request has expired.
     let is_needed = queue.wants_slot(cx.log.decided()) || !void.is_empty() && slot.period > cx.log.tail().period();
     void.into_iter().for_each(|id| queue.remove(id));
@@ -185,20 +194,28 @@ impl Judge {
         let named = request.content.place().or_else(|| before.place());
         let named =
             request.edit.as_ref().map(|edit| (edit.bucket.as_str(), edit.key.as_str())).or(named).filter(|(_, key)| !key.is_empty());
-        if let Some(((bucket, key), owner)) = named.zip(blob.owner()) {
-            let settings = self.settings(cx, request, request.bucket.unwrap_or_else(|| BlobId::of_key(owner, bucket, "")))?;
-            let config = settings.map(|settings| settings.config).unwrap_or_default();
-            if request.edit.is_some() || config.versioning.is_some() {
-                if BlobId::of_key(owner, bucket, key) != blob || check_place(bucket, key).is_err() {
-                    return Err(Rejection::Unknown.into());
-                } else if !may_write(cx.members.me(), blob) {
-                    return Err(Rejection::GuestCoordinates.into());
-                }
-                return self.judge_key(cx, request, (owner, bucket, key), &config, before);
-            }
-        } else if request.edit.is_some() {
+        let Some(((bucket, key), owner)) = named.zip(blob.owner()) else {
+            return if request.edit.is_some() { Err(Rejection::Unknown.into()) } else { self.replace(cx, request, before) };
+        };
+        let settings = self.settings(cx, request, request.bucket.unwrap_or_else(|| BlobId::of_key(owner, bucket, "")))?;
+        let config = settings.map(|settings| settings.config).unwrap_or_default();
+        let has_versions = request.edit.is_some() || config.versioning.is_some();
+        if has_versions && (BlobId::of_key(owner, bucket, key) != blob || check_place(bucket, key).is_err()) {
             return Err(Rejection::Unknown.into());
+        } else if (has_versions || !config.events.is_empty()) && !may_write(cx.members.me(), blob) {
+            return Err(Rejection::GuestCoordinates.into());
         }
+        let place = (owner, bucket, key);
+        let made = if has_versions { self.judge_key(cx, request, place, &config, before)? } else { self.replace(cx, request, before)? };
+        if !made.is_resolution || is_planted(Bug::ResolutionAnnounced) {
+            self.events.add(place, &config, request, &made.versions, cx.now.wall);
+        }
+        Ok(made)
+    }
+
+    /// Judges a request that only replaces the content of its own record.
+    fn replace(&self, cx: &mut Context<'_, impl Store>, request: &WriteRequest, before: &Record) -> Result<Made, Stop> {
+        let blob = request.id.blob;
         request.condition.judge(blob, before, &request.content)?;
         versioning::check_replaceable(request, before)?;
         let mut version = self.new_version(cx, request.content.clone(), before)?;

@@ -181,7 +181,19 @@ impl Requester {
             (Err(error), _) => return Ok(Err(error)),
         };
         let (requester, sources) = (cx.me(), write.sources);
-        let request = WriteRequest { id, requester, period: 0, content, sources, condition, bucket, seen: vec![], seal: None, edit };
+        let request = WriteRequest {
+            id,
+            requester,
+            period: 0,
+            content,
+            sources,
+            condition,
+            bucket,
+            seen: vec![],
+            seal: None,
+            edit,
+            cause: write.cause,
+        };
         let extension = second_node::extension(&request.content);
         let (copies, until, attempts) = ((write.copies, write.timeout), cx.now.instant + TIMEOUT, BTreeMap::new());
         let client = Client { request, copies, stage: Stage::Waiting, until, extension, has_left: false, attempts };

@@ -33,6 +33,8 @@ const TABLE: &[(&str, Parameters)] = &[
     ("GetBucketLifecycleConfiguration", &[&[query("lifecycle")]]),
     ("PutBucketLifecycleConfiguration", &[&[query("lifecycle")], CHECKSUM, LIFECYCLE]),
     ("DeleteBucketLifecycle", &[&[query("lifecycle")]]),
+    ("GetBucketNotificationConfiguration", &[&[query("notification")]]),
+    ("PutBucketNotificationConfiguration", &[&[query("notification")], CHECKSUM, EVENTS]),
     ("GetBucketTagging", &[&[query("tagging")]]),
     ("PutBucketTagging", &[&[query("tagging")], CHECKSUM, TAGS]),
     ("DeleteBucketTagging", &[&[query("tagging")]]),
@@ -74,7 +76,7 @@ const TABLE: &[(&str, Parameters)] = &[
 /// The other names in S3's queries. They belong to operations that a node does not have.
 const OTHER_WORDS: &str = "abac accelerate analytics annotation annotation-prefix annotationName default-storage-class \
     intelligent-tiering inventory logging max-annotation-results max-directory-buckets metadataAnnotationTable \
-    metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable metrics notification ownershipControls \
+    metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable metrics ownershipControls \
     part renameObject replication requestPayment restore select select-type session torrent website";
 
 /// MinIO's SDK for .NET repeats the headers with which an upload has begun in its later requests.
@@ -270,6 +272,16 @@ const LIFECYCLE: &[Parameter] = &[
     element("Rule/NoncurrentVersionTransition/NoncurrentDays"),
     element("Rule/NoncurrentVersionTransition/StorageClass"),
     header_or_query(TRANSITION_MINIMUM).only(&["all_storage_classes_128K", "varies_by_storage_class"]),
+];
+
+const EVENTS: &[Parameter] = &[
+    element("QueueConfiguration/Id"),
+    element("QueueConfiguration/Queue"),
+    element("QueueConfiguration/Event"),
+    element("QueueConfiguration/Filter/S3Key/FilterRule/Name"),
+    element("QueueConfiguration/Filter/S3Key/FilterRule/Value"),
+    // A node sends no test event.
+    no_effect("x-amz-skip-destination-validation"),
 ];
 
 const TAGS: &[Parameter] = &[element("TagSet/Tag/Key"), element("TagSet/Tag/Value")];

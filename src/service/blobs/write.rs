@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
-use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
+use gossip_cdn_protocol::model::condition::{Cause, Change, Condition, Precondition};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::Ack;
@@ -38,13 +38,15 @@ pub struct WriteOptions {
     pub copies: Option<Copies>,
     /// Whether a write in an eventual bucket also waits until the live members serve it, as S3 clients expect.
     pub awaits_visibility: bool,
+    /// Where the write comes from, unless that is an ordinary request.
+    pub cause: Option<Cause>,
 }
 
 impl WriteOptions {
     pub(crate) fn write(&self, blob: Option<BlobId>, change: Change) -> Write {
         let Copies { wanted, timeout } = self.copies.unwrap_or(Copies { wanted: 1, timeout: Duration::ZERO });
         let (condition, name) = (self.condition.clone(), self.name.clone());
-        Write { condition, name, copies: wanted, timeout, ..Write::new(blob, change) }
+        Write { condition, name, cause: self.cause, copies: wanted, timeout, ..Write::new(blob, change) }
     }
 }
 

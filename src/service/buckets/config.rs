@@ -2,6 +2,7 @@
 
 use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
+use gossip_cdn_protocol::model::bucket::events::EventRule;
 
 use crate::Error;
 use crate::auth::Denial;
@@ -9,6 +10,7 @@ use crate::auth::Denial;
 /// Checks that the settings `before` may become `after`. `may_be_strong` is false at a guest without a vote.
 pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_strong: bool) -> Result<(), Error> {
     let refuse = |why: &str| Err(Error::BucketState(why.to_owned()));
+    EventRule::check_all(&after.events).map_err(|why| Error::Invalid("bad-settings", why))?;
     let block = before.access_block();
     let opens = after.public.iter().any(|prefix| !before.has_public_prefix(prefix))
         || after.is_listable && !before.is_listable
@@ -20,6 +22,8 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
         Err(Denial::PublicAccessBlocked.into())
     } else if after.versioning.is_some() && !is_strong {
         refuse("Only a strong bucket can keep versions, and a bucket that has kept versions stays strong.")
+    } else if !after.events.is_empty() && !is_strong {
+        refuse("Only a strong bucket can have events, because the writes of an eventual one have no order.")
     } else if after.has_releases() && !is_strong {
         refuse("Only a strong bucket can be a site with releases. The site of an eventual one needs files = \"bucket\".")
     } else if after.has_releases() && (!after.public.is_empty() || after.policy.is_some()) {

@@ -125,7 +125,7 @@ impl Buckets {
                 Action::Annotate { annotation, .. } => matches!(annotation, Annotation::Retention(Some(_))),
                 Action::Mark | Action::Destroy(_) | Action::Resolve(_) => false,
             },
-            Change::Configure(_) | Change::Begin(_) | Change::Delete | Change::Restore(_) => false,
+            Change::Configure(_) | Change::Begin(_) | Change::System(_) | Change::Delete | Change::Restore(_) => false,
         };
         let why = "No majority of the voters is known to agree on the time, so no retention can begin. Run `gossip-cdn doctor`.";
         if begins_retention { Err(Error::Busy(5, why.to_owned())) } else { Ok(()) }

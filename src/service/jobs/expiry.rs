@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Standing};
+use gossip_cdn_protocol::model::condition::Cause;
 use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::object::edit::{Action, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY};
@@ -194,8 +195,9 @@ impl Sweep<'_> {
 
     /// Deletes a current version, or destroys another one. Returns when to try again, if it is locked.
     async fn expire(&self, bucket: &str, listed: &ListedObject, version: &Version, standing: Standing) -> Result<Option<WallTime>, Error> {
-        let (buckets, options, clearance) =
-            (&self.service.buckets, if_unchanged(version.stamp), Clearance { now: self.now, ..Clearance::default() });
+        let buckets = &self.service.buckets;
+        let options = WriteOptions { cause: Some(Cause::Lifecycle), ..if_unchanged(version.stamp) };
+        let clearance = Clearance { now: self.now, ..Clearance::default() };
         if matches!(standing, Standing::Current(_)) {
             buckets.delete(&Principal::Admin, bucket, buckets.id(bucket, &listed.key), &options).await?;
         } else if version.object().is_some_and(|object| object.is_locked(clearance)) {

@@ -15,7 +15,7 @@
 //! content  nothing for a tombstone;
 //!          for a blob: payload, flags (1), optional file name, optional time of expiry;
 //!          for an object or a part: payload, then its fields as JSON;
-//!          for a delete marker, a bucket or an upload: its JSON
+//!          for a delete marker, a bucket, an upload or a system record: its JSON
 //! payload  flags (1), optional list of blocks, hash (32), optional SHA-256 (32), size, media type
 //! ```
 //!
@@ -50,6 +50,7 @@ const MARKER: u8 = 3;
 const BUCKET: u8 = 4;
 const PART: u8 = 5;
 const UPLOAD: u8 = 6;
+const SYSTEM: u8 = 7;
 /// The clock's entry of the writer is not the stamp, or there is none.
 const ODD_CLOCK: u8 = 8;
 const SHARES_SECOND: u8 = 16;
@@ -149,6 +150,7 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         Content::DeleteMarker(marker) => write_json(bytes, marker),
         Content::Bucket(settings) => write_json(bytes, settings),
         Content::Upload(upload) => write_json(bytes, upload),
+        Content::System(record) => write_json(bytes, record),
     }
     if optional != 0 {
         bytes.push(optional);
@@ -180,6 +182,7 @@ fn kind_of(content: &Content) -> u8 {
         Content::Payload(Payload { kind: PayloadKind::Object(_), .. }) => OBJECT,
         Content::Payload(Payload { kind: PayloadKind::Part(_), .. }) => PART,
         Content::Upload(_) => UPLOAD,
+        Content::System(_) => SYSTEM,
         Content::DeleteMarker(_) => MARKER,
         Content::Bucket(_) => BUCKET,
     }
@@ -315,6 +318,7 @@ impl<'row> Rest<'row> {
             BUCKET => Content::Bucket(self.json()?),
             PART => Content::Payload(self.payload(|rest| rest.json().map(PayloadKind::Part))?),
             UPLOAD => Content::Upload(self.json()?),
+            SYSTEM => Content::System(self.json()?),
             _ => return Err(damaged("has an unknown kind of content")),
         };
         let optional =

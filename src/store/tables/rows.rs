@@ -157,6 +157,7 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
     transaction.delete_table(tables::OBJECTS.definition)?;
     transaction.delete_table(tables::ARCHIVE.definition)?;
     transaction.delete_table(tables::UNFINISHED.definition)?;
+    transaction.delete_table(tables::EVENTS.definition)?;
     transaction.delete_table(tables::BUCKET_USAGE.definition)?;
     transaction.delete_table(tables::MISSING.definition)?;
     transaction.delete_table(tables::DAMAGED.definition)?;

@@ -189,6 +189,7 @@ impl Transcript {
             Content::Payload(payload) => hash(payload.hash),
             Content::DeleteMarker(_) => "marker".into(),
             Content::Bucket(_) => "bucket".into(),
+            Content::System(_) => "system".into(),
             Content::Upload(_) => "upload".into(),
         };
         format!("{}({content})", self.version_id(version.id()))

@@ -7,6 +7,7 @@ use crate::admission::Seal;
 use crate::blocks::upload::{ChargedKey, ClientPart, Digests, Heir};
 use crate::bucket::access::PublicAccessBlock;
 use crate::bucket::cors::{CorsRule, CorsRules};
+use crate::bucket::events::EventRule;
 use crate::bucket::lifecycle::{Lifecycle, Rule};
 use crate::bucket::policy::Policy;
 use crate::bucket::site::SiteSettings;
@@ -108,6 +109,7 @@ fn bucket() -> BucketSettings {
         transition_minimum: Some("size".into()),
         max_retention_days: Some(1),
         wants_encryption: true,
+        events: vec![EventRule { webhook: "hook".into(), on: vec!["s3:ObjectCreated:*".into()], ..EventRule::default() }],
         tags: tags(),
     };
     BucketSettings { name: "app".into(), incarnation: Incarnation(5), created: Some(WallTime(1)), is_provisional: true, config }

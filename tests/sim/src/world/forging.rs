@@ -96,9 +96,13 @@ impl Forger {
         let seed = rng.random_range(0..150);
         let content = match ClientRequest::put(None, seed, size_of(seed)).write.change {
             Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
-            Change::Put(_) | Change::Configure(_) | Change::Begin(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => {
-                Content::Tombstone
-            }
+            Change::Put(_)
+            | Change::Configure(_)
+            | Change::Begin(_)
+            | Change::System(_)
+            | Change::Delete
+            | Change::Restore(_)
+            | Change::Edit(_) => Content::Tombstone,
         };
         let mut version = Version::new(stamp, writer, content, clock);
         self.credentials.sign_version(blob, &mut version);
@@ -254,6 +258,7 @@ impl World {
                     vec![RecordEntry { id: blob, versions: vec![version.clone()].into() }],
                 );
                 let request = WriteRequest {
+                    cause: None,
                     edit: None,
                     sources: vec![],
                     id,

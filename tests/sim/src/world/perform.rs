@@ -134,6 +134,7 @@ impl World {
         let content = match &wish.write.change {
             Change::Put(payload) => Some(Content::Payload(payload.clone())),
             Change::Configure(settings) => Some(Content::Bucket(Arc::clone(settings))),
+            Change::System(record) => Some(Content::System(Arc::clone(record))),
             Change::Begin(upload) => Some(Content::Upload(Arc::clone(upload))),
             Change::Delete | Change::Edit(_) => Some(Content::Tombstone),
             Change::Restore(version) => before.version(*version).map(|version| version.content.clone()),
@@ -150,7 +151,7 @@ impl World {
             let what = match &wish.write.change {
                 Change::Put(payload) => format!("put {} ({} bytes)", transcript::hash(payload.hash), payload.size),
                 Change::Configure(settings) => format!("make bucket {}", settings.name),
-                Change::Begin(_) | Change::Delete | Change::Edit(_) => wish.write.change.to_string(),
+                Change::Begin(_) | Change::System(_) | Change::Delete | Change::Edit(_) => wish.write.change.to_string(),
                 Change::Restore(version) => format!("restore {}", self.transcript.version_id(*version)),
             };
             self.note(Some(number), format_args!("client c{} asks: {what} as {blob}, copies {}", call.0, wish.write.copies));

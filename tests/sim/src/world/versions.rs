@@ -9,18 +9,22 @@
 //! 2. **No locked version is destroyed**, whoever asks.
 //! 3. The current version of a key is the newest one, unless that is a delete marker.
 //! 4. An acknowledged legal hold stays, even if the other side of a recovery has destroyed its version.
+//! 5. **Each acknowledged version and marker has exactly one event**, and no event lacks its write. Within a timeline,
+//!    the events of a key are in the order of its versions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::{Barrier, Write};
 use gossip_cdn_protocol::model::bucket::BucketConfig;
+use gossip_cdn_protocol::model::bucket::events::{BucketEvent, EventRule};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, Retention};
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::system::EventBatch;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_protocol::{BlobId, Block, Command, Reply, Version, WallTime};
 use rand::RngExt;
@@ -185,7 +189,12 @@ impl World {
         self.founds(0);
         self.acquainted(HOSTS);
         self.run_for(Duration::from_secs(5));
-        self.write_and_wait(0, STRONG[0].make_with(BucketConfig { versioning: Some(Versioning::Enabled), ..BucketConfig::default() }));
+        let on = ["s3:ObjectCreated:*", "s3:ObjectRemoved:DeleteMarkerCreated"].map(String::from).to_vec();
+        let events = vec![EventRule { webhook: "hook".to_owned(), on, ..EventRule::default() }];
+        self.write_and_wait(
+            0,
+            STRONG[0].make_with(BucketConfig { versioning: Some(Versioning::Enabled), events, ..BucketConfig::default() }),
+        );
     }
 
     /// Sends requests one after the other, and lets the last one finish.
@@ -315,7 +324,28 @@ impl World {
         }
     }
 
+    fn check_events(&mut self, host: usize, clients: &Clients) {
+        let records = BTreeMap::from_iter(self.hosts[host].disk.platter().records().map(|(key, record)| (key.blob, record.clone())));
+        let mut batches = Vec::from_iter(records.values().filter_map(EventBatch::of));
+        batches.sort_by_key(|batch| batch.position);
+        let events = || batches.iter().flat_map(|batch| batch.events.iter().map(|event| (batch.position.0, event)));
+        for Acknowledged { key, id, .. } in &clients.versions {
+            let count = events().filter(|(_, event)| event.key == KEYS[*key] && event.version == Some(*id)).count();
+            self.checker.require(count == 1, || format!("n{host} has {count} events of version {id}"));
+        }
+        let mut latest = BTreeMap::new();
+        for (timeline, BucketEvent { bucket, key, version, .. }) in events() {
+            let current =
+                records.get(&BlobId::of_key(OwnerId::FOUNDER, bucket, key)).and_then(|record| record.winner()?.content.version_id());
+            let was_written = |id| current == Some(id) || records.contains_key(&BlobId::of_archived(OwnerId::FOUNDER, bucket, key, id));
+            self.checker.require(version.is_some_and(was_written), || format!("at n{host} an event of {key} lacks its write"));
+            let is_in_order = latest.insert((timeline, key), version) < Some(version);
+            self.checker.require(is_in_order, || format!("at n{host} the events of {key} are out of order"));
+        }
+    }
+
     fn check_versions(&mut self, host: usize, clients: &Clients) {
+        self.check_events(host, clients);
         let winners: Vec<Version> = self.hosts[host].disk.platter().records().filter_map(|(_, record)| record.winner().cloned()).collect();
         let versions_of = |key| winners.iter().filter(move |version| version.content.place() == Some((STRONG[0].name, key)));
         for Acknowledged { key, id, blocks, holders, .. } in clients.versions.iter().filter(|version| !version.is_doomed) {

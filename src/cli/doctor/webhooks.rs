@@ -1,0 +1,31 @@
+//! The check of the queues of bucket events.
+
+use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::webhooks::{WebhookResponse, WebhooksResponse};
+
+use super::Finding;
+use crate::client::Client;
+
+/// Events that wait for more seconds are late.
+const LATE: u64 = 60;
+
+pub(super) async fn check(client: &Client) -> Vec<Finding> {
+    match client.json("/-/webhooks").await {
+        Ok(WebhooksResponse { webhooks }) => webhooks.into_iter().map(of_queue).collect(),
+        Err(error) => vec![Finding::unknown("events", error.to_string())],
+    }
+}
+
+fn of_queue(WebhookResponse { name, waiting, max_waiting, delay_seconds, dropped, error }: WebhookResponse) -> Finding {
+    let detail = format!("the queue of the webhook {name} has {waiting} of at most {max_waiting} events");
+    if dropped > 0 {
+        let remedy = format!("fix the receiver, compare its data with the buckets, and then run `gossip-cdn webhook reset {name}`");
+        Finding::fault("events", format!("{detail}; it has overflowed, and dropped {}", counted(dropped, "event")), remedy)
+    } else if let Some(error) = error {
+        Finding::warning("events", format!("{detail}: {error}"), "fix the receiver, and check that every node can reach it")
+    } else if delay_seconds > LATE {
+        Finding::warning("events", format!("{detail}; the oldest is {delay_seconds} s old"), "make the receiver answer sooner")
+    } else {
+        Finding::fine("events", detail)
+    }
+}

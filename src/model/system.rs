@@ -1,0 +1,118 @@
+//! System records: hidden records that the nodes of an owner keep for themselves. The log orders all their writes.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::bucket::events::{BucketEvent, is_webhook_name};
+use crate::grant::Secret;
+use crate::ids::BlobId;
+use crate::owner::OwnerId;
+use crate::record::Record;
+use crate::record::json::is_default;
+
+/// The content of a system record.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SystemRecord {
+    /// Each owner has at most one of these.
+    Settings(OwnerSettings),
+    /// It is deleted when its events are delivered.
+    Events(EventBatch),
+}
+
+/// The settings of an owner that belong to no bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct OwnerSettings {
+    /// The webhooks, by their names.
+    #[serde(skip_serializing_if = "is_default")]
+    pub webhooks: BTreeMap<String, Webhook>,
+}
+
+/// A receiver of bucket events.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Webhook {
+    /// Where the events are posted.
+    pub url: String,
+    /// The key of the signatures: `whsec_` and base64, as in Standard Webhooks.
+    pub secret: Secret,
+    /// The bearer token of the requests.
+    pub bearer: Option<Secret>,
+    /// How many events may wait. Beyond that, the oldest are dropped.
+    pub max_waiting: u64,
+    /// How many were dropped since the operator last reset this number. It may be too high, but never too low.
+    pub dropped: u64,
+    /// Why the last delivery has failed, if it has.
+    pub error: Option<String>,
+}
+
+/// The events that one slot of the log has made for one webhook, in the order of their writes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EventBatch {
+    /// The name of the webhook.
+    pub webhook: String,
+    /// The timeline of the log, and the slot. Batches are delivered in this order.
+    pub position: (u16, u64),
+    /// A random name. A recovery may keep two proposals for one slot.
+    pub id: Uuid,
+    /// At least one event.
+    pub events: Vec<BucketEvent>,
+}
+
+impl SystemRecord {
+    /// The GUID of its record.
+    pub fn blob(&self, owner: OwnerId) -> BlobId {
+        match self {
+            Self::Settings(_) => OwnerSettings::blob(owner),
+            Self::Events(batch) => batch.blob(owner),
+        }
+    }
+
+    /// Whether its names are safe to use in an index.
+    pub(crate) fn is_well_formed(&self) -> bool {
+        match self {
+            Self::Settings(settings) => settings.webhooks.keys().all(|name| is_webhook_name(name)),
+            Self::Events(batch) => is_webhook_name(&batch.webhook) && !batch.events.is_empty(),
+        }
+    }
+}
+
+impl OwnerSettings {
+    /// The GUID of their record.
+    pub fn blob(owner: OwnerId) -> BlobId {
+        BlobId::hidden(owner, "settings", true)
+    }
+
+    /// The settings in that record. Of concurrent versions, the winner counts, with the further webhooks of the others.
+    pub fn of(record: &Record) -> Self {
+        let mut merged = Self::default();
+        for version in record.versions().iter().rev() {
+            if let Some(SystemRecord::Settings(settings)) = version.content.system() {
+                merged.webhooks.extend(settings.webhooks.clone());
+            }
+        }
+        merged
+    }
+}
+
+impl EventBatch {
+    /// The GUID of its record.
+    pub fn blob(&self, owner: OwnerId) -> BlobId {
+        BlobId::hidden(owner, &format!("events {}", self.id), true)
+    }
+
+    /// The batch in a record, unless it was deleted.
+    pub fn of(record: &Record) -> Option<&Self> {
+        if let SystemRecord::Events(batch) = record.winner()?.content.system()? { Some(batch) } else { None }
+    }
+
+    /// S3's `sequencer` of the event with that index: hexadecimal digits that are greater for each later write.
+    pub fn sequencer(&self, index: usize) -> String {
+        let (timeline, slot) = self.position;
+        format!("{timeline:04X}{slot:016X}{index:04X}")
+    }
+}

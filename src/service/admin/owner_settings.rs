@@ -1,0 +1,39 @@
+//! Reads and changes the settings of this node's owner that belong to no bucket.
+
+use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
+use gossip_cdn_protocol::model::system::{OwnerSettings, SystemRecord};
+
+use crate::auth::Principal;
+use crate::blobs::WriteOptions;
+use crate::{Error, Service};
+
+/// How many times a change is tried if concurrent writes keep coming first.
+const TRIES: usize = 20;
+
+impl Service {
+    /// The settings, according to this node.
+    pub fn owner_settings(&self) -> Result<OwnerSettings, Error> {
+        Ok(OwnerSettings::of(&self.store.blob(OwnerSettings::blob(self.buckets.owner))?.unwrap_or_default()))
+    }
+
+    /// Changes the settings atomically. `change` may run more than once. If it fails, nothing is written.
+    pub async fn change_owner_settings<T>(&self, change: impl Fn(&mut OwnerSettings) -> Result<T, Error>) -> Result<T, Error> {
+        let blob = OwnerSettings::blob(self.buckets.owner);
+        for _ in 0..TRIES {
+            self.barriers.pass().await?;
+            let record = self.store.blob(blob)?.unwrap_or_default();
+            let mut settings = OwnerSettings::of(&record);
+            let result = change(&mut settings)?;
+            if settings == OwnerSettings::of(&record) {
+                return Ok(result);
+            }
+            let options = WriteOptions { condition: Condition(vec![Precondition::Clock(record.join())]), ..WriteOptions::default() };
+            let write = options.write(Some(blob), Change::System(SystemRecord::Settings(settings).into()));
+            match Box::pin(self.blobs.write(&Principal::Admin, write, None)).await {
+                Err(Error::Precondition(_)) => {}
+                written => return written.map(|_| result),
+            }
+        }
+        Err(Error::Busy(1, "Other requests are changing the settings at the same time. Try again.".to_owned()))
+    }
+}
