@@ -11,6 +11,7 @@ use std::{fs, io};
 const CRATES: &[&[&str]] = &[
     &["daemon"],
     &["cli", "http", "s3"],
+    &["setup"],
     &["sites"],
     &["cache", "client"],
     &["service"],

@@ -11,7 +11,7 @@
 //! The variables of 3 and 5 are often set for other programs. So they are sent only to a node that has said that it is
 //! locked, and never if they hold a key of AWS itself.
 
-mod environment;
+pub(crate) mod environment;
 mod local_node;
 pub(crate) mod login;
 pub(crate) mod logins;

@@ -11,7 +11,7 @@
 //! | `health` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
 //! | `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
-//! | `webhooks` | the receivers of bucket events |
+//! | `setup`, `webhooks` | setup files; the receivers of bucket events |
 //! | `messages` | the message history |
 //! | `usage` | the overview in `--help`, short forms, manual pages and the reference |
 //! | `screen`, `error` | output, and exit codes |
@@ -32,6 +32,7 @@ mod owners;
 mod placement;
 mod put;
 mod screen;
+mod setup;
 mod shares;
 mod site;
 pub mod usage;
@@ -99,6 +100,15 @@ pub enum ClientCommand {
     /// previous backup intact. To use a backup, see `gossip-cdn restore`.
     #[command(after_help = "Example: gossip-cdn backup /mnt/backups/node-1")]
     Backup(backup::BackupArgs),
+    /// Make the buckets, keys, sites and webhooks match a file; prints the difference
+    ///
+    /// The command can be repeated. It never removes a bucket, and removes other things only with --prune. Write a
+    /// secret as { from_env = "NAME" } or { from_file = "PATH" }.
+    #[command(after_help = "Example: gossip-cdn apply setup.toml --dry-run")]
+    Apply(setup::ApplyArgs),
+    /// Print the buckets, keys, sites and webhooks as a file for `apply`; it has no secrets
+    #[command(after_help = "Example: gossip-cdn export > setup.toml")]
+    Export(setup::ExportArgs),
     /// Show the status of a node
     #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
     Status(network::StatusArgs),
@@ -256,6 +266,8 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Data(DataCommand::Recover(arguments)) => recover::run(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Salvage(arguments)) => salvage::run(&screen, arguments).await,
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
+        ClientCommand::Apply(arguments) => setup::apply(&screen, arguments).await,
+        ClientCommand::Export(arguments) => setup::export(&screen, arguments).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Ready(arguments) => network::ready(arguments).await,
         ClientCommand::Member(MemberCommand::Ls(arguments)) => network::members(&screen, arguments).await,

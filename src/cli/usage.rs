@@ -14,11 +14,12 @@ use clap::{Command, Error};
 pub use self::reference::{reference, write_manual};
 
 /// The headings of the overview, and the commands under each.
-const HEADINGS: [(&str, &[&str]); 6] = [
+const HEADINGS: [(&str, &[&str]); 7] = [
     ("Servers", &["demo", "node", "bootstrap"]),
-    ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob", "webhook"]),
+    ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
     ("Web sites and caches", &["publish", "site", "purge"]),
     ("Access", &["login", "logout", "key", "secret", "invite"]),
+    ("Setup", &["apply", "export", "webhook"]),
     ("Operation", &["doctor", "status", "ready", "member", "disk", "data", "backup", "restore"]),
     ("Other commands", &["message", "completions"]),
 ];

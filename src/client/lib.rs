@@ -32,6 +32,7 @@ mod messages;
 pub mod publish;
 #[doc(hidden)]
 pub mod put;
+pub mod setup;
 
 pub use gossip_cdn_model::{BlobId, ContentHash};
 

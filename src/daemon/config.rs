@@ -33,6 +33,7 @@ use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
 use gossip_cdn_protocol::model::member::{MAX_ADDRESS, MAX_NAME, is_base_url, is_node_name};
 use gossip_cdn_protocol::model::object;
+use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
@@ -156,6 +157,8 @@ pub struct NodeConfig {
     pub plain_keys: bool,
     /// Whether the operator has declared that the disks of all nodes are encrypted.
     pub encrypted_disks: bool,
+    /// What to apply at the start.
+    pub setup: Option<Setup>,
     /// Whether the node replaces its key.
     pub new_key: bool,
     /// Largest blob taken, in bytes.
@@ -266,6 +269,7 @@ impl NodeConfig {
             public_blobs: flags.public_blobs || file.public_blobs,
             plain_keys: flags.plain_keys || file.plain_keys,
             encrypted_disks: flags.encrypted_disks || file.encrypted_disks,
+            setup: flags.apply.as_deref().or(file.apply.as_deref()).map(secret::read_setup).transpose()?,
             new_key: flags.new_key,
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
@@ -401,6 +405,7 @@ impl NodeConfig {
             buckets: self.buckets.clone(),
             plain_keys: self.plain_keys,
             encrypted_disks: self.encrypted_disks,
+            unapplied: if self.setup.is_some() { crate::setup::closed_gate() } else { Default::default() },
             client_timeout: self.client_timeout,
             own_names: hosts::own(self, &advertised.url),
         }

@@ -22,6 +22,7 @@ mod peers;
 mod remote_tier;
 mod restore;
 mod router;
+mod setup;
 mod tls;
 mod webhooks;
 
@@ -365,6 +366,9 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
         serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
     let shutdown = service().shutdown;
     spawn_service_jobs(&jobs, &service, &cache, sites, renewed);
+    if let Some(wanted) = config.setup.clone() {
+        jobs.spawn("setup", move || setup::run(service(), wanted));
+    }
     tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
     Ok(RunningNode {
         id,

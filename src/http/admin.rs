@@ -15,6 +15,7 @@ pub(crate) mod readiness;
 pub(crate) mod recovery;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
+pub(crate) mod setup;
 pub(crate) mod sites;
 pub(crate) mod status;
 pub(crate) mod webhooks;

@@ -185,6 +185,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(admin::webhooks::put_webhook);
     routes.add(admin::webhooks::remove_webhook);
     routes.add(admin::webhooks::reset_webhook);
+    routes.add(admin::setup::export);
+    routes.add(admin::setup::apply);
     routes.add(shares::share);
     routes.add(shares::unshare);
     routes.add(messages::list);

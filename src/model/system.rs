@@ -29,6 +29,9 @@ pub struct OwnerSettings {
     /// The webhooks, by their names.
     #[serde(skip_serializing_if = "is_default")]
     pub webhooks: BTreeMap<String, Webhook>,
+    /// The fingerprints of the setup files that were applied, the latest last.
+    #[serde(skip_serializing_if = "is_default")]
+    pub applied: Vec<u64>,
 }
 
 /// A receiver of bucket events.
@@ -87,12 +90,14 @@ impl OwnerSettings {
         BlobId::hidden(owner, "settings", true)
     }
 
-    /// The settings in that record. Of concurrent versions, the winner counts, with the further webhooks of the others.
+    /// The settings in that record. Of concurrent versions, the winner counts, with what only the others have.
     pub fn of(record: &Record) -> Self {
         let mut merged = Self::default();
         for version in record.versions().iter().rev() {
             if let Some(SystemRecord::Settings(settings)) = version.content.system() {
                 merged.webhooks.extend(settings.webhooks.clone());
+                merged.applied.retain(|file| !settings.applied.contains(file));
+                merged.applied.extend(&settings.applied);
             }
         }
         merged

@@ -35,6 +35,11 @@ pub fn verify(password: &str, hash: &str) -> bool {
     parse(hash).is_some_and(|(salt, hash)| derive(password, &salt).is_some_and(|found| blake3::Hash::from(found) == hash))
 }
 
+/// A number that is equal for equal texts, and from which a password in the text is slow to guess. It takes about 30 ms.
+pub fn fingerprint(text: &str) -> Option<u64> {
+    Some(u64::from_be_bytes(*derive(text, b"gossip-cdn fingerprint")?.first_chunk()?))
+}
+
 /// The salt and the output in a hash.
 fn parse(hash: &str) -> Option<(Vec<u8>, [u8; 32])> {
     let (salt, output) = hash.strip_prefix(PREFIX)?.split_once('$')?;

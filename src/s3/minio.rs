@@ -12,7 +12,7 @@ use super::marks::bucket_in_host;
 /// A request for something that MinIO has besides S3.
 #[derive(Debug, Clone, Copy)]
 pub enum MinioRequest {
-    /// Like `/healthz`.
+    /// Like `/healthz`. Compose files start their applications after this check, so it waits for the setup file.
     Live,
     /// Like `/readyz`.
     Ready,
@@ -49,7 +49,7 @@ impl MinioRequest {
             return HttpResponse::InternalServerError().finish();
         };
         let obstacle = match self {
-            Self::Live => return HttpResponse::Ok().finish(),
+            Self::Live => service.settings.unapplied.check().map(|()| None),
             Self::Ready => service.obstacle(ready).await,
             Self::Cluster => service.obstacle_to_strong_buckets(ready).await,
             Self::Refused(why) => return HttpResponse::NotImplemented().json(json!({ "Code": "NotImplemented", "Message": why })),

@@ -24,6 +24,7 @@ pub mod preconditions;
 pub mod range;
 pub mod readiness;
 pub mod secrets;
+pub mod setup;
 pub mod site;
 pub mod size;
 pub mod status;

@@ -36,6 +36,8 @@ pub enum Unreadiness {
     BehindFullDisk,
     /// Its clock is too far from the network's time for the signatures of S3.
     WrongClock,
+    /// It has not applied its setup file yet, or cannot.
+    SetupPending,
     /// It gives no space.
     Draining,
     /// It is about to stop.
@@ -64,6 +66,7 @@ impl Unreadiness {
             Self::DiskHangs => "disk-hangs",
             Self::BehindFullDisk => "behind-full-disk",
             Self::WrongClock => "wrong-clock",
+            Self::SetupPending => "setup-pending",
             Self::Draining => "draining",
             Self::Stopping => "stopping",
             Self::NoMajority => "no-majority",

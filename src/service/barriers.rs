@@ -155,7 +155,7 @@ impl Barriers {
     }
 
     /// Waits until the store has the latest settings of the owner's buckets, and the latest objects of the strong ones.
-    pub(crate) async fn pass(&self) -> Result<(), Error> {
+    pub async fn pass(&self) -> Result<(), Error> {
         if self.orders_buckets() {
             self.driver.barrier(Barrier::Read).await?;
         }

@@ -248,13 +248,7 @@ impl Buckets {
     /// Changes the settings of a bucket. `change` may run more than once. If it fails, nothing is written.
     pub async fn configure(&self, name: &str, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
-        match self.edit(name, |record| self.changed(name, record, &change)).await {
-            Err(Error::BucketNotEmpty) => {
-                let why = "Only an empty bucket can become strong. Create a new bucket, and copy the objects into it.";
-                Err(Error::Conflict("bucket-not-empty", why.to_owned()))
-            }
-            result => result.map(drop),
-        }
+        self.edit(name, |record| self.changed(name, record, &change)).await.map(drop).map_err(of_mode_change)
     }
 
     /// Fails if [`Self::configure`] would refuse the change now because of the settings. Writes nothing.
@@ -271,7 +265,10 @@ impl Buckets {
     ) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
         let new = || Bucket { name: name.to_owned(), created: self.now(), config: BucketConfig::default(), incarnation: None };
-        self.edit_of(&self.bucket(name)?.unwrap_or_else(new), change).map(drop)
+        match self.edit_of(&self.bucket(name)?.unwrap_or_else(new), change)? {
+            Edit::WriteIfEmpty(_) => self.check_empty(name).map_err(of_mode_change),
+            Edit::Keep | Edit::Write(_) | Edit::Delete => Ok(()),
+        }
     }
 
     /// The write that applies `change` to the stored settings.
@@ -353,6 +350,12 @@ impl Buckets {
 /// This node's record of a bucket's settings. It is empty if there is none.
 fn settings_record(store: &Store, owner: OwnerId, bucket: &str) -> Result<Record, StoreError> {
     Ok(store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default())
+}
+
+/// Explains why a change of the settings needs an empty bucket.
+fn of_mode_change(error: Error) -> Error {
+    let why = "Only an empty bucket can become strong. Create a new bucket, and copy the objects into it.";
+    if matches!(error, Error::BucketNotEmpty) { Error::Conflict("bucket-not-empty", why.to_owned()) } else { error }
 }
 
 fn new_incarnation() -> Result<Incarnation, Error> {

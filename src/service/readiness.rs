@@ -69,7 +69,12 @@ impl Service {
                        --space 0 if it has that flag.";
         let taking_over = "This node replaces a member, and is taking over its vote and its copies.";
         let passing = || signs.is_taking_over.then(|| (Unreadiness::TakingOver, taking_over.to_owned()));
-        Ok(signs.obstacle().or_else(passing).or_else(|| signs.is_draining.then(|| (Unreadiness::Draining, drained.to_owned()))))
+        let unapplied = || self.settings.unapplied.check().err().map(|why| (Unreadiness::SetupPending, why.describe().2));
+        Ok(signs
+            .obstacle()
+            .or_else(unapplied)
+            .or_else(passing)
+            .or_else(|| signs.is_draining.then(|| (Unreadiness::Draining, drained.to_owned()))))
     }
 
     /// Like [`Self::obstacle`], but fails if a node that is otherwise well reaches no majority of the voters.

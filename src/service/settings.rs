@@ -48,6 +48,8 @@ pub struct Settings {
     pub unconfirmed: Gate,
     /// Whether the node has joined with an empty disk, and has yet to copy the records.
     pub unfilled: Gate,
+    /// Whether the node has yet to apply its setup file.
+    pub unapplied: Gate,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.

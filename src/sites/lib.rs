@@ -14,9 +14,11 @@
 //! | `guards`, `passwords`, `limiter` | lists of addresses, passwords and rates |
 //! | `releases`, `keeper` | which release answers a request; keeping the live one whole on this node |
 //! | `responses`, `pacing` | the headers that rules set; the memory of a response over HTTP/2 |
+//! | [`admission`] | whether a node stores a site |
 //! | `rollout` | waiting until all nodes serve a change |
 //! | `explain` | what a request would get, and why |
 
+pub mod admission;
 mod explain;
 mod file;
 mod guards;

@@ -2,6 +2,6 @@
 
 /// The value of an environment variable, unless it is empty.
 #[expect(clippy::disallowed_methods, reason = "clap reads a variable only for a flag, and no flag may carry a secret")]
-pub(super) fn variable(name: &str) -> Option<String> {
+pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -38,6 +38,9 @@ pub(super) async fn check(client: &Client) -> Finding {
                  were restored too, run `gossip-cdn data recover --yes` at one node";
             Finding::fault(CHECK, detail, remedy)
         }
+        U::SetupPending => {
+            Finding::fault(CHECK, detail, "start a majority of the nodes, and check the file with `gossip-cdn apply --dry-run`")
+        }
         U::BehindFullDisk => Finding::fault(CHECK, detail, FREE_DISK),
         U::DiskHangs | U::StoreFailed => {
             let remedy = format!(
@@ -74,6 +77,7 @@ pub(super) fn of_members<'a>(known: &'a Members, map: &'a Map) -> impl Iterator<
             U::BehindFullDisk => "its disk is too full to apply new writes",
             U::LinksStalled => "its links drop large packets",
             U::WrongClock => "its clock is wrong",
+            U::SetupPending => "it has not applied its setup file",
             U::Refused => "other members refuse it",
             U::TakingOver | U::WaitingForPeers | U::SecondNetwork => return None,
             U::CatchingUp | U::NotAdmittedYet | U::Unreachable | U::Restored | U::Draining | U::Stopping | U::NoMajority | U::Other => {

@@ -147,6 +147,9 @@ pub struct NodeArgs {
     /// On a locked node: accept keys sent over plain HTTP from public addresses, where others can read them
     #[arg(long, env = "GOSSIP_CDN_PLAIN_KEYS", value_parser = BoolishValueParser::new(), help_heading = "Access")]
     pub(super) plain_keys: bool,
+    /// Apply this setup file, as `gossip-cdn apply` does, unless the network has applied it before
+    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_APPLY", help_heading = "Access")]
+    pub(super) apply: Option<PathBuf>,
     /// Declare that the disks of all nodes are encrypted, so that S3 clients may ask for server-side encryption (AES256)
     #[arg(long, env = "GOSSIP_CDN_ENCRYPTED_DISKS", value_parser = BoolishValueParser::new(), help_heading = "Storage")]
     pub(super) encrypted_disks: bool,

@@ -4,6 +4,7 @@
 
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_protocol::model::grant::Secret;
+use gossip_cdn_schema::setup::Setup;
 
 use super::{ConfigError, NodeArgs};
 
@@ -68,6 +69,12 @@ pub(super) fn find(variables: &SecretVariables, file: &NodeArgs) -> Result<Optio
         ))),
         (Some(current), old) => Ok(Some(Secrets { current, old })),
     }
+}
+
+/// Reads the file of `--apply`, and the secrets that it names.
+pub(super) fn read_setup(file: &std::path::Path) -> Result<Setup, ConfigError> {
+    let variable = |name: &str| std::env::vars_os().find(|(found, _)| found == name)?.1.into_string().ok();
+    gossip_cdn_client::setup::read(file, &variable).map_err(|error| ConfigError(format!("--apply: {error}")))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, post, put};
 use gossip_cdn_cache::Worker;
-use gossip_cdn_protocol::model::bucket::site::{FileSource, OriginSettings, SiteSettings};
+use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse};
@@ -14,6 +14,7 @@ use gossip_cdn_server::guard::{Guards, host_name};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
+use gossip_cdn_sites::admission::{admit, check_logins, needs_lock, wrong_site};
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
@@ -28,8 +29,6 @@ use crate::{NO_STORE, State, auth};
 
 /// The largest site file, in bytes. It may have many comments.
 const MAX_FILE: usize = 256 << 10;
-/// The most logins in a site. No more would fit into its record, and each takes time to hash.
-const MAX_LOGINS: usize = 100;
 
 /// How to store a site.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -227,9 +226,7 @@ async fn read_site(request: &HttpRequest, body: Payload) -> Result<SiteSettings,
     } else {
         gossip_cdn_sites::from_toml(text).map_err(wrong_site)?
     };
-    if settings.rules.iter().flat_map(|rule| rule.password.iter().flatten()).count() > MAX_LOGINS {
-        return Err(wrong_site(format_args!("a site can have at most {MAX_LOGINS} logins")));
-    }
+    check_logins(&settings)?;
     let hashing = spawn_blocking(move || gossip_cdn_sites::hash_passwords(&mut settings).map(|()| settings));
     hashing.await.map_err(|_| Error::Stopped)?.map_err(wrong_site)
 }
@@ -244,7 +241,7 @@ async fn store(
     let service = auth::service_of(request)?;
     let configure = |config: &mut BucketConfig| {
         let site = change(config.site.as_ref())?;
-        site.iter().try_for_each(|site| check(request, service, name, site))?;
+        site.iter().try_for_each(|site| admit(service, name, site).and_then(|()| check_host(request, site)))?;
         config.site = site;
         Ok(())
     };
@@ -260,15 +257,8 @@ async fn store(
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(all.roll_out(service, &rollout).await))
 }
 
-fn check(request: &HttpRequest, service: &Service, name: &str, site: &SiteSettings) -> Result<(), Error> {
-    gossip_cdn_sites::check(site).map_err(wrong_site)?;
-    if service.settings.is_exposed && gossip_cdn_sites::needs_locked_node(site) {
-        return Err(needs_lock());
-    }
-    if site.files == FileSource::Bucket && site.domains.iter().any(|domain| domain.starts_with('*')) {
-        return Err(wrong_site("a domain with * is for previews, which only a site with releases has"));
-    }
-    site.names().try_for_each(|domain| service.check_domain(name, domain))?;
+/// Refuses a site that would cut its client off.
+pub(super) fn check_host(request: &HttpRequest, site: &SiteSettings) -> Result<(), Error> {
     // The client would lose the API if it uses a name that the node does not know.
     let is_reserved = request.app_data::<Data<Guards>>().is_some_and(|guards| guards.hosts.check_reserved(request.head()).is_ok());
     if site.names().next().is_some() && !is_reserved {
@@ -279,15 +269,6 @@ fn check(request: &HttpRequest, service: &Service, name: &str, site: &SiteSettin
     Ok(())
 }
 
-fn wrong_site(why: impl std::fmt::Display) -> Error {
-    Error::Invalid("bad-site", format!("Nothing was changed: {why}."))
-}
-
 fn no_site(name: &str) -> Error {
     Error::NotFound("no-site", format!("There is no site {name}. `gossip-cdn site ls` lists the sites."))
-}
-
-fn needs_lock() -> Error {
-    let why = "Anybody who reaches this open node could change a site's origins and passwords. Give it a root key, or use --closed.";
-    Error::Conflict("open-node", why.to_owned())
 }

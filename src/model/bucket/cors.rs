@@ -25,6 +25,16 @@ pub struct CorsRule {
 }
 
 impl CorsRules {
+    /// Checks the methods and the patterns. The error is a sentence.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let is_valid = |rule: &CorsRule| {
+            rule.methods.iter().all(|method| ["GET", "HEAD", "PUT", "POST", "DELETE"].contains(&method.as_str()))
+                && rule.origins.iter().chain(rule.headers.iter().flatten()).all(|pattern| pattern.matches('*').count() <= 1)
+        };
+        let why = "A rule may allow GET, HEAD, PUT, POST and DELETE, and an origin or header may have one *.";
+        if self.0.iter().all(is_valid) { Ok(()) } else { Err(why) }
+    }
+
     /// The rule that allows a request. `headers` has the names of its headers, separated by commas.
     pub fn find(&self, origin: &str, method: &str, headers: &str) -> Option<&CorsRule> {
         let names = || headers.split(',').map(str::trim).filter(|name| !name.is_empty());

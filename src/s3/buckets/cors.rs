@@ -98,17 +98,9 @@ pub(crate) async fn put_bucket_cors(call: &Call, input: dto::PutBucketCorsInput)
         max_age: rule.max_age_seconds,
     };
     let rules = Vec::from_iter(input.cors_configuration.cors_rules.into_iter().map(parsed));
-    let is_valid = |rule: &CorsRule| {
-        rule.methods.iter().all(|method| ["GET", "HEAD", "PUT", "POST", "DELETE"].contains(&method.as_str()))
-            && rule.origins.iter().chain(rule.headers.iter().flatten()).all(|pattern| pattern.matches('*').count() <= 1)
-    };
-    if !rules.iter().all(is_valid) {
-        return Err(api_error!(
-            InvalidRequest,
-            "A rule may allow GET, HEAD, PUT, POST and DELETE, and an origin or header may have one *."
-        ));
-    }
-    call.store(&input.bucket, "cors", Some(CorsRules(rules)), |config| &mut config.cors).await
+    let rules = CorsRules(rules);
+    rules.check().map_err(|why| api_error!(InvalidRequest, "{why}"))?;
+    call.store(&input.bucket, "cors", Some(rules), |config| &mut config.cors).await
 }
 
 pub(crate) async fn delete_bucket_cors(call: &Call, input: dto::DeleteBucketCorsInput) -> Answer<dto::DeleteBucketCorsOutput> {

@@ -32,7 +32,8 @@ impl Gate {
         self.refusal.filter(|_| !self.is_open.load(Ordering::Relaxed)).map_or(Ok(()), |refusal| Err(refusal()))
     }
 
-    pub(super) fn open(&self) {
+    /// Lifts the restriction.
+    pub fn open(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }
 }

@@ -1,0 +1,51 @@
+//! The routes behind `gossip-cdn apply` and `gossip-cdn export`.
+
+use actix_web::web::{Data, Query};
+use actix_web::{HttpRequest, HttpResponse, get, put};
+use gossip_cdn_schema::setup::{AppliedResponse, Setup};
+use gossip_cdn_server::request::note;
+use gossip_cdn_service::Service;
+use gossip_cdn_setup::Plan;
+use serde::Deserialize;
+
+use crate::NO_STORE;
+use crate::auth::may::MayAdmin;
+use crate::body::JsonBody;
+use crate::errors::HttpError;
+
+/// How to apply a setup.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ApplyQuery {
+    /// Also remove the keys, sites, webhooks and settings that the setup leaves out. No bucket is ever removed.
+    prune: bool,
+    /// Only show the difference, and change nothing.
+    dry_run: bool,
+}
+
+/// Describes the buckets, keys, sites and webhooks, without secrets.
+#[utoipa::path(tag = "node", responses((status = 200, description = "The present state", body = Setup)))]
+#[get("/-/setup")]
+pub(crate) async fn export(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(gossip_cdn_setup::export(&service).await?))
+}
+
+/// Makes the network match a setup. After an error of the server, some changes may have been made: repeat the request.
+#[utoipa::path(tag = "node", params(ApplyQuery), request_body = Setup,
+    responses((status = 200, description = "The changes", body = AppliedResponse),
+    (status = 400, description = "An entry is wrong, and nothing was changed", content_type = "application/problem+json")))]
+#[put("/-/setup")]
+pub(crate) async fn apply(
+    _may: MayAdmin,
+    request: HttpRequest,
+    query: Query<ApplyQuery>,
+    JsonBody(setup): JsonBody<Setup>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    setup.sites.values().try_for_each(|site| super::sites::check_host(&request, site))?;
+    let plan = Box::pin(Plan::new(&service, setup, query.prune)).await?;
+    let changes = if query.dry_run { plan.changes() } else { Box::pin(plan.apply()).await? };
+    note(&request, |details| details.change = (!query.dry_run).then(|| changes.join("; ")));
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AppliedResponse { changes }))
+}

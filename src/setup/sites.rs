@@ -1,0 +1,68 @@
+//! The sites of a setup, and their secrets: the passwords of visitors, and the headers that are sent to origins.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_cdn_platform::password;
+use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
+use gossip_cdn_service::{Error, Service};
+use gossip_cdn_sites::admission::{admit, check_logins, wrong_site};
+
+use crate::{HIDDEN, in_entry, invalid};
+
+pub(crate) fn without_secrets(site: &SiteSettings) -> SiteSettings {
+    let mut site = site.clone();
+    for rule in &mut site.rules {
+        for login in rule.password.iter_mut().flatten() {
+            *login = format!("{}:{HIDDEN}", login.split(':').next().unwrap_or_default());
+        }
+        for value in rule.request_headers.values_mut().filter(|value| !value.is_empty()) {
+            HIDDEN.clone_into(value);
+        }
+    }
+    site
+}
+
+/// Checks the sites, and gives them the form in which they are stored.
+pub(crate) async fn prepare(service: &Service, sites: &mut BTreeMap<String, SiteSettings>) -> Result<(), Error> {
+    let mut names = BTreeSet::new();
+    if let Some(name) = sites.values().flat_map(SiteSettings::names).find(|name| !names.insert(*name)) {
+        return Err(invalid(format!("The host name {name} is used twice.")));
+    }
+    for (name, site) in sites {
+        *site = stored_form(service, name, site.clone()).await.map_err(|error| in_entry("site", name, error))?;
+    }
+    Ok(())
+}
+
+async fn stored_form(service: &Service, name: &str, mut site: SiteSettings) -> Result<SiteSettings, Error> {
+    check_logins(&site)?;
+    let mut old_rules = service.buckets.bucket(name)?.and_then(|bucket| bucket.config.site).unwrap_or_default().rules;
+    let hashing = tokio::task::spawn_blocking(move || {
+        for rule in &mut site.rules {
+            let same = old_rules.iter().position(|old| old.path == rule.path && old.host == rule.host);
+            keep_secrets(rule, same.map(|index| old_rules.remove(index)).unwrap_or_default())?;
+        }
+        gossip_cdn_sites::hash_passwords(&mut site).map(|()| site).map_err(wrong_site)
+    });
+    let site = hashing.await.map_err(|_| Error::Stopped)??;
+    admit(service, name, &site).map(|()| site)
+}
+
+/// Takes the hidden secrets from the earlier form of a rule. A password that has not changed keeps its hash and salt.
+fn keep_secrets(rule: &mut SiteRule, old: SiteRule) -> Result<(), Error> {
+    let unknown = || wrong_site(format_args!("the rule for {} has no secret yet that {HIDDEN} could stand for", rule.path));
+    for (name, value) in rule.request_headers.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+        value.clone_from(old.request_headers.get(name).ok_or_else(unknown)?);
+    }
+    let mut old_logins = old.password.unwrap_or_default();
+    for login in rule.password.iter_mut().flatten() {
+        let (user, given) = login.split_once(':').unwrap_or_default();
+        let is_same = |(name, hash)| name == user && (given == HIDDEN || password::verify(given, hash));
+        match old_logins.iter().position(|old| old.split_once(':').is_some_and(is_same)) {
+            Some(index) => *login = old_logins.remove(index),
+            None if given == HIDDEN => return Err(unknown()),
+            None => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,38 @@
+//! Decides whether a node stores a site, for every API that changes one.
+
+use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteSettings};
+use gossip_cdn_service::{Error, Service};
+
+/// The most logins in a site. No more would fit into its record, and each takes time to hash.
+const MAX_LOGINS: usize = 100;
+
+/// Checks the settings of the site `name`, and that its host names are free.
+pub fn admit(service: &Service, name: &str, site: &SiteSettings) -> Result<(), Error> {
+    crate::check(site).map_err(wrong_site)?;
+    if service.settings.is_exposed && crate::needs_locked_node(site) {
+        return Err(needs_lock());
+    }
+    if site.files == FileSource::Bucket && site.domains.iter().any(|domain| domain.starts_with('*')) {
+        return Err(wrong_site("a domain with * is for previews, which only a site with releases has"));
+    }
+    site.names().try_for_each(|domain| service.check_domain(name, domain))
+}
+
+/// Checks that a site has few enough passwords to hash.
+pub fn check_logins(settings: &SiteSettings) -> Result<(), Error> {
+    if settings.rules.iter().flat_map(|rule| rule.password.iter().flatten()).count() > MAX_LOGINS {
+        return Err(wrong_site(format_args!("a site can have at most {MAX_LOGINS} logins")));
+    }
+    Ok(())
+}
+
+/// The error for a site with a wrong setting.
+pub fn wrong_site(why: impl std::fmt::Display) -> Error {
+    Error::Invalid("bad-site", format!("Nothing was changed: {why}."))
+}
+
+/// The error for what an open node must not do for strangers.
+pub fn needs_lock() -> Error {
+    let why = "Anybody who reaches this open node could change a site's origins and passwords. Give it a root key, or use --closed.";
+    Error::Conflict("open-node", why.to_owned())
+}
