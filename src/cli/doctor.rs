@@ -20,6 +20,7 @@ use std::time::Duration;
 use awc::http::header;
 use clap::Args;
 use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_schema::buckets::import::ImportsResponse;
 use gossip_cdn_schema::health::Storage;
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::Members;
@@ -154,6 +155,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
         Err(error) => findings.push(Finding::fault("members", error.to_string(), "see the other checks and the node's log")),
     }
     findings.extend(webhooks::check(client).await);
+    findings.extend(unfinished_imports(client).await);
     findings.extend(origins::check(&status.cache));
     findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
     findings.extend([exposed, plain_keys, certificate, failed_jobs].into_iter().filter_map(|check| check(&status)));
@@ -245,6 +247,15 @@ fn failed_jobs(status: &StatusResponse) -> Option<Finding> {
     let failed = Vec::from_iter(status.jobs.iter().filter(|(_, state)| **state == JobState::Failed).map(|(name, _)| name.as_str()));
     let detail = format!("these background jobs have crashed: {}", failed.join(", "));
     (!failed.is_empty()).then(|| Finding::fault("jobs", detail, "restart the node, and report the error in its log as a bug"))
+}
+
+async fn unfinished_imports(client: &Client) -> Option<Finding> {
+    let ImportsResponse { imports } = client.json("/-/imports?stale").await.ok()?;
+    let running =
+        Vec::from_iter(imports.iter().filter(|(_, state)| state.is_running).map(|(name, state)| format!("{name} from {}", state.source)));
+    let detail = format!("nothing expires and no events are sent until these imports end: {}", running.join(", "));
+    (!running.is_empty())
+        .then(|| Finding::warning("imports", detail, "finish them with `gossip-cdn import URL`, or end them with --abandon"))
 }
 
 /// Warns if secrets have crossed a network unencrypted.

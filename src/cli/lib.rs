@@ -12,6 +12,7 @@
 //! | `backup` | copying a running node into a folder |
 //! | `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
 //! | `setup`, `webhooks` | setup files; the receivers of bucket events |
+//! | `import`, `remote` | copying from another S3 server; the client for it |
 //! | `messages` | the message history |
 //! | `usage` | the overview in `--help`, short forms, manual pages and the reference |
 //! | `screen`, `error` | output, and exit codes |
@@ -25,12 +26,14 @@ mod doctor;
 mod error;
 mod get;
 mod health;
+mod import;
 mod list;
 mod messages;
 mod network;
 mod owners;
 mod placement;
 mod put;
+mod remote;
 mod screen;
 mod setup;
 mod shares;
@@ -100,6 +103,12 @@ pub enum ClientCommand {
     /// previous backup intact. To use a backup, see `gossip-cdn restore`.
     #[command(after_help = "Example: gossip-cdn backup /mnt/backups/node-1")]
     Backup(backup::BackupArgs),
+    /// Copy the buckets of another S3 server, with their settings, versions, tags and locks; prints what is not kept
+    ///
+    /// It never writes to the other server, and never overwrites what a client has written here. The same command
+    /// resumes an import that was interrupted. Lifecycle rules and events take effect when the import has ended.
+    #[command(after_help = "Example: GOSSIP_CDN_REMOTE_KEY=ID:SECRET gossip-cdn import http://10.0.0.9:9000 --users iam.zip --follow")]
+    Import(import::ImportArgs),
     /// Make the buckets, keys, sites and webhooks match a file; prints the difference
     ///
     /// The command can be repeated. It never removes a bucket, and removes other things only with --prune. Write a
@@ -268,6 +277,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
         ClientCommand::Apply(arguments) => setup::apply(&screen, arguments).await,
         ClientCommand::Export(arguments) => setup::export(&screen, arguments).await,
+        ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Ready(arguments) => network::ready(arguments).await,
         ClientCommand::Member(MemberCommand::Ls(arguments)) => network::members(&screen, arguments).await,

@@ -19,7 +19,7 @@ const HEADINGS: [(&str, &[&str]); 7] = [
     ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
     ("Web sites and caches", &["publish", "site", "purge"]),
     ("Access", &["login", "logout", "key", "secret", "invite"]),
-    ("Setup", &["apply", "export", "webhook"]),
+    ("Setup", &["import", "apply", "export", "webhook"]),
     ("Operation", &["doctor", "status", "ready", "member", "disk", "data", "backup", "restore"]),
     ("Other commands", &["message", "completions"]),
 ];

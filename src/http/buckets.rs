@@ -1,5 +1,6 @@
 //! The JSON API for buckets: it lists, creates and removes buckets, lists their keys, and changes their settings.
 
+pub(crate) mod imports;
 pub(crate) mod objects;
 pub(crate) mod versions;
 

@@ -206,6 +206,9 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(buckets::versions::restore_folder);
     routes.add(buckets::versions::list_versions);
     routes.add(buckets::versions::restore_version);
+    routes.add(buckets::imports::list_imports);
+    routes.add(buckets::imports::put_import);
+    routes.add(buckets::imports::compare);
     // Last, so that a key never hides another route.
     routes.add(objects::read_object);
     routes.add(objects::put_object);

@@ -47,6 +47,8 @@ pub enum Cause {
     Copy,
     /// A lifecycle rule.
     Lifecycle,
+    /// An import from another server. It gives way to every other write.
+    Import,
 }
 
 /// The text tells changes apart, and is part of the names of requests.

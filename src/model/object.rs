@@ -12,6 +12,7 @@
 pub mod archive;
 pub mod checksum;
 pub mod edit;
+pub mod import;
 pub mod lock;
 pub mod parts;
 
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use self::checksum::{Checksum, Digest};
+use self::import::Imported;
 use self::lock::Retention;
 use self::parts::{MAX_PARTS_BYTES, Part, Parts};
 use crate::blocks::upload::UploadId;
@@ -92,6 +94,9 @@ pub struct Object {
     /// Whether it is an earlier version of its key: see [`archive`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_archived: bool,
+    /// Its id and its date, if it was imported.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub imported: Option<Imported>,
 }
 
 /// The access control list of an object. There is one owner, so it says only whether everybody may read.

@@ -188,6 +188,12 @@ bugs! {
     VisibleEarly = "visible-early",
     /// A client can write any payload under the GUID of a key.
     KeyUnchecked = "key-unchecked",
+    /// An import looks only at the record of its key, and not at the archived record of its version.
+    ImportRevives = "import-revives",
+    /// A client's change of an imported version keeps the import's mark.
+    ImportMarkKept = "import-mark-kept",
+    /// During an import, the delete of a key that has not arrived yet leaves no tombstone.
+    EarlyDeleteForgotten = "early-delete-forgotten",
     /// A slot keeps only the last of its events for a webhook.
     EventOverwritten = "event-overwritten",
     /// The resolution of a conflict makes the event of the request that has met it.

@@ -25,6 +25,7 @@ pub(crate) mod sigv2;
 
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_schema::buckets::import::IMPORT_HEADER;
 use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Exposure, Principal, Resource};
 use gossip_cdn_service::barriers::Freshness;
@@ -138,6 +139,9 @@ impl Call {
         }
         key.map(|key| self.key.get_or_init(|| key.to_owned()));
         parameters::check(self, parameters::table::of(operation))?;
+        if let Some((header, bucket)) = self.header(IMPORT_HEADER).filter(|header| !header.is_empty()).zip(bucket) {
+            Box::pin(self.admit_import(header, bucket)).await?;
+        }
         // The node creates these buckets on first use. At the start it may not have heard yet that they exist.
         // An operation on an object leaves this to `Call::bucket`, so a read that finds its object reads no settings.
         for name in self.service.settings.buckets.iter().filter(|name| key.is_none() && bucket.is_none_or(|bucket| bucket == *name)) {
@@ -154,6 +158,17 @@ impl Call {
                 return Err(api_error!(NotImplemented, "The bridge completes this upload, and replaces this error."));
             }
         }
+        Ok(())
+    }
+
+    /// An import chooses dates and version ids, so it needs the admin right.
+    async fn admit_import(&self, header: &str, bucket: &str) -> Result<(), ApiError> {
+        self.service.authorize_private(&self.principal(), Right::Admin, Resource::Bucket(bucket))?;
+        let import = serde_json::from_str(header).map_err(|error| api_error!(InvalidArgument, "{IMPORT_HEADER} is not valid: {error}."))?;
+        if !self.bucket(bucket).await?.config.is_importing() {
+            return Err(api_error!(InvalidBucketState, "No import into this bucket is running."));
+        }
+        self.import.get_or_init(|| import);
         Ok(())
     }
 

@@ -63,6 +63,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         key: OnceCell::new(),
         missing_source: OnceCell::new(),
         form: OnceCell::new(),
+        import: OnceCell::new(),
         answer_headers: RefCell::default(),
         access_key: OnceCell::new(),
         plain_sender: OnceCell::new(),

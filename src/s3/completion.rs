@@ -144,7 +144,7 @@ async fn describe(service: &Service, completion: &Completion, sent: Option<Strin
         object.checksum = Some(sum);
     }
     object.part_md5s = Digest(parts.iter().flat_map(|part| part.digests.md5).collect());
-    object.etag = Some(format!("{}-{}", hex(Md5::checksum(&object.part_md5s.0)), parts.len()));
+    object.etag.get_or_insert_with(|| format!("{}-{}", hex(Md5::checksum(&object.part_md5s.0)), parts.len()));
     let algorithm = upload.checksum.map(|(algorithm, _)| algorithm);
     object.parts = Parts::new(algorithm, parts.iter().map(|part| (part.extent.size, part.digests.checksum.as_ref())));
     object.validate().map_err(Error::Object)?;

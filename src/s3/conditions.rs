@@ -90,7 +90,13 @@ pub(super) fn write_options(call: &Call, condition: Condition) -> WriteOptions {
 }
 
 fn cause_of(call: &Call) -> Option<Cause> {
-    if call.form.get().is_some() { Some(Cause::Form) } else { call.header("x-amz-copy-source").map(|_| Cause::Copy) }
+    if call.import.get().is_some() {
+        Some(Cause::Import)
+    } else if call.form.get().is_some() {
+        Some(Cause::Form)
+    } else {
+        call.header("x-amz-copy-source").map(|_| Cause::Copy)
+    }
 }
 
 /// Why an object was not written. S3 answers `If-Match` with 404 if there is no object.

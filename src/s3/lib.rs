@@ -58,6 +58,7 @@ use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_schema::buckets::import::ImportHeader;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::pool::{Client, Permit};
@@ -101,6 +102,8 @@ struct Call {
     key: OnceCell<String>,
     /// The source of a copy, if it was not found. The error is then about the source.
     missing_source: OnceCell<dto::CopySource>,
+    /// Present if it is the write of an import.
+    import: OnceCell<ImportHeader>,
     /// The access key that the request names.
     access_key: OnceCell<KnownKey>,
     /// The sender, if it has sent its key in plain form instead of a signature.
@@ -275,6 +278,10 @@ fn wall_time(time: &Timestamp) -> Result<WallTime, ApiError> {
         .and_then(|since| since.as_millis().try_into().ok())
         .map(WallTime)
         .ok_or_else(|| api_error!(InvalidArgument, "A date must be after 1970."))
+}
+
+fn exact_timestamp(time: WallTime) -> Option<Timestamp> {
+    Some((seconds(time) + Duration::from_millis(time.0 % 1000)).into())
 }
 
 fn timestamp(time: WallTime) -> Option<Timestamp> {

@@ -12,7 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
-use super::{Answer, Call, timestamp};
+use super::{Answer, Call, exact_timestamp, timestamp};
 
 /// Most entries of a page, as in S3.
 const MAX_PAGE: usize = 1000;
@@ -65,7 +65,8 @@ impl Listing {
         dto::Object {
             key: self.text(&object.key),
             e_tag: Some(tag(object.tag, &object.hash)),
-            last_modified: timestamp(object.date.time),
+            // MinIO lists milliseconds, and a client that compares them must not see a change.
+            last_modified: if object.is_imported { exact_timestamp(object.date.time) } else { timestamp(object.date.time) },
             size: object.size.try_into().ok(),
             owner,
             storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),

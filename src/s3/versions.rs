@@ -5,6 +5,7 @@ use gossip_cdn_protocol::model::condition::Condition;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_protocol::model::object::import::Imported;
 use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockMode, LockSettings, Period, Retention};
 use gossip_cdn_protocol::{Stamp, WallTime};
 use gossip_cdn_schema::time::rfc3339;
@@ -69,7 +70,8 @@ impl Call {
         let config = self.service.buckets.bucket(&object.bucket)?.map(|bucket| bucket.config).unwrap_or_default();
         // A stamp is ahead of its date if it follows one from a wrong clock.
         let date = written.wall().min(self.now());
-        self.set_version_headers(&config, (object, size), date, config.keeps_versions().then_some(ObjectVersionId::Stamp(written)));
+        let Imported { id, date } = object.imported.unwrap_or(Imported { id: ObjectVersionId::Stamp(written), date });
+        self.set_version_headers(&config, (object, size), date, config.keeps_versions().then_some(id));
         Ok(())
     }
 
@@ -98,7 +100,9 @@ impl Call {
     pub(super) fn parse_retention(&self, mode: Option<&str>, until: Option<&dto::Timestamp>) -> Result<Option<Retention>, ApiError> {
         match (mode.map(LockMode::named), until.map(wall_time).transpose()?) {
             (None, None) => Ok(None),
-            (Some(Some(_)), Some(until)) if until <= self.now() => Err(api_error!(InvalidArgument, "A retention must end in the future.")),
+            (Some(Some(_)), Some(until)) if until <= self.now() && self.import.get().is_none() => {
+                Err(api_error!(InvalidArgument, "A retention must end in the future."))
+            }
             (Some(Some(mode)), Some(until)) => Ok(Some(Retention { mode, until })),
             _ => Err(api_error!(MalformedXML, "A retention needs the mode GOVERNANCE or COMPLIANCE, and a date.")),
         }

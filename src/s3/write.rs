@@ -47,6 +47,10 @@ pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(O
     let lines = headers.filter(|(name, _)| !query.contains_key(*name)).chain(query.iter().map(|(name, value)| (name.as_str(), *value)));
     let mut object = objects::describe(bucket, key, lines)?;
     annotate(call, settings, &mut object).await?;
+    if let Some(import) = call.import.get() {
+        object.imported = import.imported;
+        object.etag.clone_from(&import.etag);
+    }
     if let Some((name, codings)) = object.headers.remove_entry("content-encoding") {
         // This coding belongs to the request, not to the object.
         let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
@@ -100,7 +104,7 @@ pub(super) async fn put(
     let chunks = chunks.map(|chunk| intake.take(meter.take(chunk?).map_err(ApiError::from)));
     let kept = call.service.blobs.receive(target_of(call, &object)?, Some(&object), Shape::File, chunks).await?;
     let digests = intake.finish()?;
-    object.etag = Some(hex(digests.md5));
+    object.etag.get_or_insert_with(|| hex(digests.md5));
     object.checksum.clone_from(&digests.checksum);
     acknowledge(call, write_version(call, (object, media_type), kept).await?).map(|()| digests)
 }
@@ -163,6 +167,9 @@ async fn delete(
             buckets.delete(&author, &bucket.name, buckets.id(&bucket.name, key), &options).await.map(|_| None)
         }
         (None, Some(_)) => return Err(ApiError::no_version()),
+        (Some(_), None) if let Some(marker) = call.import.get().and_then(|import| import.imported) => {
+            edit(Action::ImportMarker(marker)).await.map(|_| Some(marker.id))
+        }
         (Some(_), None) => {
             let id = |stamp| if bucket.config.keeps_versions() { ObjectVersionId::Stamp(stamp) } else { ObjectVersionId::Null };
             edit(Action::Mark).await.map(|written| Some(id(written.version.stamp)))
@@ -177,6 +184,7 @@ async fn delete(
         }
     };
     match deleted {
+        Err(Error::Precondition(_)) if call.import.get().is_some() => Err(ApiError::precondition()),
         Err(Error::UnknownBlob | Error::UnknownVersion | Error::Deleted(_) | Error::Precondition(None)) => Ok(None),
         deleted => Ok(deleted?),
     }

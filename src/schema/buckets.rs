@@ -1,5 +1,7 @@
 //! Response types of the bucket API.
 
+pub mod import;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -11,6 +11,7 @@
 //!    stricter ones then apply: see [`BucketSettings::of`].
 
 mod config;
+mod import;
 mod objects;
 pub mod versions;
 

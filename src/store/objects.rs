@@ -6,7 +6,7 @@
 //! ```text
 //! key    owner (4), bucket, a zero byte, key
 //! value  stamp (8), BLAKE3 (32), size, ETag or an empty string, flags (1) unless none is set,
-//!        the date unless the stamp gives it
+//!        the date unless the stamp gives it, the version id if it was imported
 //! ```
 //!
 //! The settings of a bucket and a delete marker have no payload, so their hash and their size are zero.
@@ -35,12 +35,14 @@ const HAS_ID: u8 = 1;
 const MARKER: u8 = 2;
 /// The flag of settings with lifecycle rules.
 const HAS_LIFECYCLE: u8 = 4;
-/// The flag of a row that ends with its date.
+/// The flag of a row that has its date.
 const HAS_DATE: u8 = 8;
 /// The flag of a date that is not confirmed.
 const UNCONFIRMED: u8 = 16;
 /// The flag of a hash that is not the BLAKE3 of the bytes.
 const HASH_OF_LIST: u8 = 32;
+/// The flag of an imported version.
+const IMPORTED: u8 = 64;
 
 /// Which keys of a bucket to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -87,6 +89,8 @@ pub struct ListedObject {
     pub id: ObjectVersionId,
     /// Whether it is a delete marker. Only lists of versions have those.
     pub is_marker: bool,
+    /// Whether it has its id and its date from another server.
+    pub is_imported: bool,
 }
 
 impl KeyQuery<'_> {
@@ -128,12 +132,16 @@ pub(super) fn index_value(version: &Version) -> Vec<u8> {
         | flag(HAS_ID, matches!(content.version_id(), Some(ObjectVersionId::Stamp(_))))
         | flag(HASH_OF_LIST, content.payload().is_some_and(|payload| payload.blake3().is_none()))
         | flag(MARKER, content.is_marker())
-        | flag(HAS_LIFECYCLE, content.bucket().is_some_and(|settings| !settings.config.lifecycle.is_empty()));
+        | flag(HAS_LIFECYCLE, content.bucket().is_some_and(|settings| settings.config.lifecycle_in_force().is_some()))
+        | flag(IMPORTED, content.imported().is_some());
     if flags != 0 {
         bytes.push(flags);
     }
     if flags & HAS_DATE != 0 {
         write_number(&mut bytes, date.time.0);
+    }
+    if let Some(id) = content.imported().and(content.version_id()) {
+        write_text(&mut bytes, &id.to_string());
     }
     bytes
 }
@@ -145,7 +153,13 @@ fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
     let [flags] = if rest.0.is_empty() { [0] } else { rest.array()? };
     let time = if flags & HAS_DATE == 0 { stamp.wall() } else { WallTime(rest.number()?) };
     let date = Date { time, is_confirmed: flags & UNCONFIRMED == 0 };
-    let id = if flags & HAS_ID == 0 { ObjectVersionId::Null } else { ObjectVersionId::Stamp(stamp) };
+    let id = if flags & IMPORTED != 0 {
+        rest.text()?.parse().map_err(|_| Error::Corrupted("a stored version id is not valid".into()))?
+    } else if flags & HAS_ID == 0 {
+        ObjectVersionId::Null
+    } else {
+        ObjectVersionId::Stamp(stamp)
+    };
     Ok(ListedObject {
         key: key.to_owned(),
         stamp,
@@ -156,6 +170,7 @@ fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
         tag,
         id,
         is_marker: flags & MARKER != 0,
+        is_imported: flags & IMPORTED != 0,
     })
 }
 

@@ -12,6 +12,7 @@ use super::policy::{Policy, matches_any};
 use super::site::{FileSource, SiteSettings};
 use crate::object::Tags;
 use crate::object::archive::Versioning;
+use crate::object::import::ImportState;
 use crate::object::lock::LockSettings;
 use crate::record::json::is_default;
 
@@ -73,6 +74,9 @@ pub struct BucketConfig {
     /// Which events go to which webhooks.
     #[serde(skip_serializing_if = "is_default")]
     pub events: Vec<EventRule>,
+    /// Present if objects were imported into it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub import: Option<ImportState>,
     /// The tags of the bucket.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: Tags,
@@ -128,6 +132,16 @@ impl BucketConfig {
         self.site.as_ref().is_some_and(|site| site.files == FileSource::Releases)
     }
 
+    /// Whether an import into it has begun, and not ended.
+    pub fn is_importing(&self) -> bool {
+        self.import.as_ref().is_some_and(|import| import.is_running)
+    }
+
+    /// The lifecycle rules, unless there are none, or an import suspends them.
+    pub fn lifecycle_in_force(&self) -> Option<&Lifecycle> {
+        Some(&self.lifecycle).filter(|rules| !rules.is_empty() && !self.is_importing())
+    }
+
     /// Whether every write adds a version.
     pub fn keeps_versions(&self) -> bool {
         self.versioning == Some(Versioning::Enabled)
@@ -176,6 +190,7 @@ impl BucketConfig {
             wants_encryption: self.wants_encryption || other.wants_encryption,
             is_uncompressed: self.is_uncompressed,
             events: self.events,
+            import: self.import,
             tags: self.tags,
         }
     }

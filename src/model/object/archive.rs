@@ -16,9 +16,11 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::Object;
+use super::import::{ForeignId, Imported};
 use crate::ids::{BlobId, NameError};
 use crate::owner::OwnerId;
 use crate::record::Record;
+use crate::record::json::is_default;
 use crate::stamp::Stamp;
 use crate::text_serde;
 use crate::version::{Content, Payload, Version};
@@ -46,6 +48,9 @@ pub struct DeleteMarker {
     pub written: Stamp,
     /// Whether that stamp is also its id. Otherwise it is the null version.
     pub has_id: bool,
+    /// Its id and its date, if it was imported.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub imported: Option<Imported>,
 }
 
 /// Connects the record of a key and its archived records, so that a store knows when it may release bytes.
@@ -63,13 +68,15 @@ pub enum ArchiveLink {
     },
 }
 
-/// The id of a version of an object: `null`, or 16 hexadecimal digits.
+/// The id of a version of an object: `null`, 16 hexadecimal digits, or the id from another server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ObjectVersionId {
     /// The one version of a key that was written while versioning was off or suspended.
     Null,
     /// The stamp of the write.
     Stamp(Stamp),
+    /// Any other text.
+    Foreign(ForeignId),
 }
 
 impl Versioning {
@@ -89,7 +96,11 @@ impl Versioning {
 
 impl fmt::Display for ObjectVersionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Self::Stamp(stamp) = self { stamp.fmt(f) } else { f.write_str("null") }
+        match self {
+            Self::Null => f.write_str("null"),
+            Self::Stamp(stamp) => stamp.fmt(f),
+            Self::Foreign(id) => id.fmt(f),
+        }
     }
 }
 
@@ -97,23 +108,30 @@ impl FromStr for ObjectVersionId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = |_| NameError::new(text, "a version id: null, or 16 hexadecimal digits");
-        if text == "null" { Ok(Self::Null) } else { text.parse().map(Self::Stamp).map_err(bad) }
+        let foreign = |_| ForeignId::new(text).map(Self::Foreign).ok_or_else(|| NameError::new(text, "a version id"));
+        if text == "null" { Ok(Self::Null) } else { text.parse().map(Self::Stamp).or_else(foreign) }
     }
 }
 
 text_serde!(ObjectVersionId);
 
+/// An imported null version that loses a conflict gets its stamp as id, like any other.
+fn id_of(imported: Option<Imported>, stamp: Option<Stamp>) -> ObjectVersionId {
+    let kept = imported.map(|imported| imported.id).filter(|id| *id != ObjectVersionId::Null);
+    kept.or(stamp.map(ObjectVersionId::Stamp)).unwrap_or(ObjectVersionId::Null)
+}
+
 impl Object {
     /// The id of this version.
     pub fn version_id(&self) -> ObjectVersionId {
-        self.written.filter(|_| self.has_id).map_or(ObjectVersionId::Null, ObjectVersionId::Stamp)
+        id_of(self.imported, self.written.filter(|_| self.has_id))
     }
 
     /// Removes what makes it a particular version, so that it can describe a new one.
     pub fn forget_version(&mut self) {
         self.written = None;
         self.has_id = false;
+        self.imported = None;
         self.is_archived = false;
     }
 }
@@ -121,7 +139,7 @@ impl Object {
 impl DeleteMarker {
     /// Its id.
     pub fn version_id(&self) -> ObjectVersionId {
-        if self.has_id { ObjectVersionId::Stamp(self.written) } else { ObjectVersionId::Null }
+        id_of(self.imported, self.has_id.then_some(self.written))
     }
 }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::archive::ObjectVersionId;
+use super::import::Imported;
 use super::lock::{Clearance, Retention};
 use super::{Acl, Tags};
 use crate::condition::Rejection;
@@ -30,6 +31,8 @@ pub struct Edit {
 pub enum Action {
     /// Adds a delete marker, even if the key is deleted already.
     Mark,
+    /// The same, with the id and the date that the marker has at another server.
+    ImportMarker(Imported),
     /// Removes that version or marker for good.
     Destroy(ObjectVersionId),
     /// Adds a version with the content of that one.

@@ -32,7 +32,8 @@ impl From<Stamp> for Date {
 impl Version {
     /// When its content was uploaded.
     pub fn date(&self) -> Date {
-        let stored = self.more.get(TIME).and_then(|text| text.parse().ok()).map(WallTime);
+        let imported = self.content.imported().map(|imported| imported.date);
+        let stored = imported.or_else(|| self.more.get(TIME)?.parse().ok().map(WallTime));
         // No date is later than its stamp, so a peer cannot send one that overflows.
         let time = stored.unwrap_or(WallTime(u64::MAX)).min(self.written().wall());
         Date { time, is_confirmed: !self.more.contains_key(UNCONFIRMED) }

@@ -13,6 +13,7 @@
 //! 6. A write that takes blocks over has no pin, so it succeeds only while live versions of its sources name them all.
 //! 7. A rejection waits while a plain write of its key is not durable here. A crash could undo the reason otherwise.
 
+mod imports;
 mod outbox;
 mod versioning;
 
@@ -198,6 +199,7 @@ impl Judge {
             return if request.edit.is_some() { Err(Rejection::Unknown.into()) } else { self.replace(cx, request, before) };
         };
         let settings = self.settings(cx, request, request.bucket.unwrap_or_else(|| BlobId::of_key(owner, bucket, "")))?;
+        self.check_import(cx, request, (owner, bucket, key), settings.as_ref(), before)?;
         let config = settings.map(|settings| settings.config).unwrap_or_default();
         let has_versions = request.edit.is_some() || config.versioning.is_some();
         if has_versions && (BlobId::of_key(owner, bucket, key) != blob || check_place(bucket, key).is_err()) {
@@ -206,19 +208,26 @@ impl Judge {
             return Err(Rejection::GuestCoordinates.into());
         }
         let place = (owner, bucket, key);
-        let made = if has_versions { self.judge_key(cx, request, place, &config, before)? } else { self.replace(cx, request, before)? };
+        let mut made = if has_versions { self.judge_key(cx, request, place, &config, before)? } else { self.replace(cx, request, before)? };
         if !made.is_resolution || is_planted(Bug::ResolutionAnnounced) {
+            imports::mark(request, &mut made.versions);
             self.events.add(place, &config, request, &made.versions, cx.now.wall);
         }
         Ok(made)
     }
 
     /// Judges a request that only replaces the content of its own record.
-    fn replace(&self, cx: &mut Context<'_, impl Store>, request: &WriteRequest, before: &Record) -> Result<Made, Stop> {
+    fn replace(&mut self, cx: &mut Context<'_, impl Store>, request: &WriteRequest, before: &Record) -> Result<Made, Stop> {
         let blob = request.id.blob;
-        request.condition.judge(blob, before, &request.content)?;
+        if self.is_early_delete(cx, request, before)? {
+            request.condition.check(before, &request.content)?;
+        } else {
+            request.condition.judge(blob, before, &request.content)?;
+        }
         versioning::check_replaceable(request, before)?;
         let mut version = self.new_version(cx, request.content.clone(), before)?;
+        // A store that has missed a delete must still wait for the version that it has archived.
+        version.archive = before.winner().filter(|_| !before.is_live() && request.content.is_tombstone()).and_then(|held| held.archive);
         version.seal = request.seal.filter(|_| cx.credentials.is_some()).map(Box::new);
         Ok(Made { versions: [(blob, version)].into(), is_resolution: false })
     }

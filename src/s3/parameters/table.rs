@@ -3,6 +3,8 @@
 //! Standard HTTP headers such as `Range` and `If-Match` need no entry, unless they may also come in a query.
 //! `tests/s3/test_model.py` compares what a node accepts with the newest model of the S3 API.
 
+use gossip_cdn_schema::buckets::import::IMPORT_HEADER;
+
 use super::{Parameter, Parameters, Place};
 use crate::REGION;
 use crate::buckets::lifecycle::TRANSITION_MINIMUM;
@@ -39,7 +41,7 @@ const TABLE: &[(&str, Parameters)] = &[
     ("PutBucketTagging", &[&[query("tagging")], CHECKSUM, TAGS]),
     ("DeleteBucketTagging", &[&[query("tagging")]]),
     ("GetObjectTagging", &[&[query("tagging"), VERSION]]),
-    ("PutObjectTagging", &[&[query("tagging"), VERSION], CHECKSUM, TAGS]),
+    ("PutObjectTagging", &[IMPORT, &[query("tagging"), VERSION], CHECKSUM, TAGS]),
     ("DeleteObjectTagging", &[&[query("tagging"), VERSION]]),
     ("GetBucketVersioning", &[&[query("versioning")]]),
     (
@@ -49,9 +51,9 @@ const TABLE: &[(&str, Parameters)] = &[
     ("GetObjectLockConfiguration", &[&[query("object-lock")]]),
     ("PutObjectLockConfiguration", &[&[query("object-lock")], CHECKSUM, LOCK_SETTINGS]),
     ("GetObjectRetention", &[&[query("retention"), VERSION]]),
-    ("PutObjectRetention", &[&[query("retention"), VERSION, BYPASS], CHECKSUM, RETENTION]),
+    ("PutObjectRetention", &[IMPORT, &[query("retention"), VERSION, BYPASS], CHECKSUM, RETENTION]),
     ("GetObjectLegalHold", &[&[query("legal-hold"), VERSION]]),
-    ("PutObjectLegalHold", &[&[query("legal-hold"), VERSION, element("Status")], CHECKSUM]),
+    ("PutObjectLegalHold", &[IMPORT, &[query("legal-hold"), VERSION, element("Status")], CHECKSUM]),
     ("ListObjects", &[&[query("list-type").only(&["1"]), query("max-keys"), query("marker")], LISTING]),
     ("ListObjectsV2", &[&[query("list-type"), query("max-keys"), query("continuation-token"), query("start-after")], LISTING]),
     ("ListObjectVersions", &[&[query("versions"), query("max-keys"), query("key-marker"), query("version-id-marker")], LISTING]),
@@ -59,18 +61,18 @@ const TABLE: &[(&str, Parameters)] = &[
     ("GetObject", &[DOWNLOAD]),
     ("HeadObject", &[DOWNLOAD]),
     ("GetObjectAttributes", &[&[query("attributes"), VERSION], ATTRIBUTES]),
-    ("PutObject", &[NEW_OBJECT, CHECKSUM, FRAMES, &[no_effect("x-amz-checksum-type").only(&["FULL_OBJECT"])]]),
+    ("PutObject", &[IMPORT, NEW_OBJECT, CHECKSUM, FRAMES, &[no_effect("x-amz-checksum-type").only(&["FULL_OBJECT"])]]),
     ("PostObject", &[NEW_OBJECT, CHECKSUM, &[header("x-amz-algorithm"), header("x-amz-credential")]]),
     ("CopyObject", &[NEW_OBJECT, ALGORITHM, SOURCE, DIRECTIVES]),
-    ("DeleteObject", &[&[VERSION, BYPASS, header("x-amz-if-match-size"), header("x-amz-if-match-last-modified-time")]]),
+    ("DeleteObject", &[IMPORT, &[VERSION, BYPASS, header("x-amz-if-match-size"), header("x-amz-if-match-last-modified-time")]]),
     ("DeleteObjects", &[&[query("delete"), BYPASS], CHECKSUM, DELETIONS]),
-    ("CreateMultipartUpload", &[&[query("uploads"), CHECKSUM_TYPE], NEW_OBJECT, ALGORITHM]),
+    ("CreateMultipartUpload", &[IMPORT, &[query("uploads"), CHECKSUM_TYPE], NEW_OBJECT, ALGORITHM]),
     // Some clients repeat the upload's type of checksum with each part.
     ("UploadPart", &[&[UPLOAD, query("partNumber"), no_effect("x-amz-checksum-type")], CHECKSUM, FRAMES, REPEATED]),
     ("UploadPartCopy", &[&[UPLOAD, query("partNumber"), header("x-amz-copy-source-range")], ALGORITHM, SOURCE, REPEATED]),
     ("ListParts", &[&[UPLOAD, query("max-parts"), query("part-number-marker")]]),
     ("AbortMultipartUpload", &[&[UPLOAD]]),
-    ("CompleteMultipartUpload", &[&[UPLOAD, CHECKSUM_TYPE, header("x-amz-mp-object-size")], CHECKSUM, PARTS, REPEATED]),
+    ("CompleteMultipartUpload", &[IMPORT, &[UPLOAD, CHECKSUM_TYPE, header("x-amz-mp-object-size")], CHECKSUM, PARTS, REPEATED]),
 ];
 
 /// The other names in S3's queries. They belong to operations that a node does not have.
@@ -125,6 +127,8 @@ const VERSION: Parameter = query("versionId");
 const UPLOAD: Parameter = query("uploadId");
 const BYPASS: Parameter = header_or_query("x-amz-bypass-governance-retention");
 const CHECKSUM_TYPE: Parameter = header_or_query("x-amz-checksum-type");
+
+const IMPORT: &[Parameter] = &[header(IMPORT_HEADER)];
 
 const ALGORITHM: &[Parameter] = &[header_or_query("x-amz-checksum-algorithm"), header_or_query("x-amz-sdk-checksum-algorithm")];
 

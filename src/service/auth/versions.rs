@@ -40,7 +40,7 @@ impl Service {
     pub(crate) fn authorize_edit(&self, author: &Principal, bucket: &Bucket, key: &str, action: &Action) -> Result<(), Error> {
         let require = |right| self.authorize_private(author, right, Resource::Object(self.buckets.owner, &bucket.name, key));
         match action {
-            Action::Mark | Action::Resolve(_) => Ok(()),
+            Action::Mark | Action::ImportMarker(_) | Action::Resolve(_) => Ok(()),
             Action::Destroy(_) => {
                 require(Right::Destroy)?;
                 self.authorize_uncovering(author, bucket, key)

@@ -24,6 +24,8 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
         refuse("Only a strong bucket can keep versions, and a bucket that has kept versions stays strong.")
     } else if !after.events.is_empty() && !is_strong {
         refuse("Only a strong bucket can have events, because the writes of an eventual one have no order.")
+    } else if after.is_importing() && !is_strong {
+        refuse("An import needs a strong bucket, because it must not overwrite what clients write meanwhile.")
     } else if after.has_releases() && !is_strong {
         refuse("Only a strong bucket can be a site with releases. The site of an eventual one needs files = \"bucket\".")
     } else if after.has_releases() && (!after.public.is_empty() || after.policy.is_some()) {

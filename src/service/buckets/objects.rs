@@ -123,7 +123,7 @@ impl Buckets {
             Change::Edit(edit) => match &edit.action {
                 Action::Revert(_) => has_default,
                 Action::Annotate { annotation, .. } => matches!(annotation, Annotation::Retention(Some(_))),
-                Action::Mark | Action::Destroy(_) | Action::Resolve(_) => false,
+                Action::Mark | Action::ImportMarker(_) | Action::Destroy(_) | Action::Resolve(_) => false,
             },
             Change::Configure(_) | Change::Begin(_) | Change::System(_) | Change::Delete | Change::Restore(_) => false,
         };

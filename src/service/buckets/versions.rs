@@ -66,9 +66,14 @@ impl Buckets {
     ) -> Result<VersionPage, Error> {
         let read = || {
             let before = match after {
-                Some(ObjectVersionId::Stamp(stamp)) => Some(stamp),
-                // If it is gone, repeating some versions is better than skipping any.
-                Some(null) => Some(self.version(bucket, query.after, null)?.map_or(Stamp::END, |(_, version)| version.written())),
+                Some(id) => Some(match (self.version(bucket, query.after, id)?, id) {
+                    (Some((_, version)), _) => version.written(),
+                    (None, ObjectVersionId::Stamp(stamp)) if self.bucket(bucket)?.is_none_or(|bucket| bucket.config.import.is_none()) => {
+                        stamp
+                    }
+                    // If it is gone, repeating some versions is better than skipping any.
+                    (None, _) => Stamp::END,
+                }),
                 None => None,
             };
             self.store.versions(self.owner, bucket, query, before)
@@ -151,7 +156,7 @@ impl Service {
         let (id, edit) = match action {
             Action::Destroy(id) => (Some(*id), "remove the version"),
             Action::Annotate { version, annotation: Annotation::Retention(_) } => (*version, "change the retention"),
-            Action::Annotate { .. } | Action::Mark | Action::Revert(_) | Action::Resolve(_) => return Ok(()),
+            Action::Annotate { .. } | Action::Mark | Action::ImportMarker(_) | Action::Revert(_) | Action::Resolve(_) => return Ok(()),
         };
         let payload = match id {
             Some(id) => self.buckets.version(bucket, object, id)?.and_then(|(_, version)| version.content.payload().cloned()),

@@ -89,8 +89,8 @@ impl Sweep<'_> {
                 (*owner, bucket, key)
             }
         };
-        let rules = self.service.buckets.bucket(bucket)?.map(|bucket| bucket.config.lifecycle);
-        let Some(rules) = rules.filter(|rules| !rules.is_empty() && owner == self.service.buckets.owner) else { return Ok(vec![]) };
+        let rules = self.service.buckets.bucket(bucket)?.and_then(|bucket| bucket.config.lifecycle_in_force().cloned());
+        let Some(rules) = rules.filter(|_| owner == self.service.buckets.owner) else { return Ok(vec![]) };
         let (keys, rest) =
             if matches!(subject, Subject::KeysAfter(..)) { self.keys_after(bucket, &rules, key)? } else { (vec![key.clone()], None) };
         let earlier = if let Subject::UndatedKey(.., sighting) = subject { Some(*sighting) } else { None };
@@ -245,7 +245,18 @@ mod tests {
     fn listed(stamp: u64, is_confirmed: bool) -> ListedObject {
         let date = Date { time: WallTime(7), is_confirmed };
         let (key, hash, id) = (String::new(), ContentHash([0; 32]), ObjectVersionId::Null);
-        ListedObject { key, stamp: Stamp(stamp), date, hash, has_blake3: true, size: 0, tag: None, id, is_marker: false }
+        ListedObject {
+            is_imported: false,
+            key,
+            stamp: Stamp(stamp),
+            date,
+            hash,
+            has_blake3: true,
+            size: 0,
+            tag: None,
+            id,
+            is_marker: false,
+        }
     }
 
     #[test]

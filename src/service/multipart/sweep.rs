@@ -97,8 +97,10 @@ impl Service {
         let Some(now) = self.driver.reached_time() else { return Ok(false) };
         let date = version.date();
         let begun = if date.is_confirmed { date.time } else { *sightings.entry(id).or_insert(now) };
-        let due =
-            self.buckets.bucket(&upload.object.bucket)?.and_then(|bucket| bucket.config.lifecycle.upload_expiry(&upload.object.key, begun));
+        let due = self
+            .buckets
+            .bucket(&upload.object.bucket)?
+            .and_then(|bucket| bucket.config.lifecycle_in_force()?.upload_expiry(&upload.object.key, begun));
         // A node that is cut off may have outdated rules.
         if due.is_some_and(|due| due <= now) && self.agreed_time().await.is_ok() {
             return Ok(true);

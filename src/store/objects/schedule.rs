@@ -88,8 +88,8 @@ pub(crate) fn note(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new: 
     let (due, subject) = match (winner.expires(), place.zip(blob.owner())) {
         (Some(due), _) => (if winner.date().is_confirmed { due } else { WallTime(0) }, Subject::Blob(blob)),
         (None, Some(((bucket, ""), owner))) => {
-            let Some(rules) = winner.content.bucket().map(|settings| &settings.config.lifecycle) else { return Ok(()) };
-            if rules.is_empty() || before.and_then(|before| before.bucket()).is_some_and(|before| before.config.lifecycle == *rules) {
+            let Some(rules) = winner.content.bucket().and_then(|settings| settings.config.lifecycle_in_force()) else { return Ok(()) };
+            if before.and_then(|before| before.bucket()).is_some_and(|before| before.config.lifecycle_in_force() == Some(rules)) {
                 return Ok(());
             }
             (WallTime(0), Subject::KeysAfter(owner, bucket.to_owned(), String::new()))

@@ -404,7 +404,7 @@ mod tests {
                 Content::Payload(Payload { sha256: sha256.map(Sha256Digest), size, ..Payload::new(extent, media_type, kind) })
             });
         let marker = any::<(String, String, u64, bool)>().prop_map(|(bucket, key, written, has_id)| {
-            Content::DeleteMarker(DeleteMarker { bucket, key, written: Stamp(written), has_id }.into())
+            Content::DeleteMarker(DeleteMarker { bucket, key, written: Stamp(written), has_id, imported: None }.into())
         });
         let bucket = any::<(String, u64, Option<u64>)>().prop_map(|(name, incarnation, max_bytes)| {
             let config = BucketConfig { max_bytes, ..BucketConfig::default() };

@@ -36,7 +36,7 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 38] = [
+pub const TRAPS: [Trap; 41] = [
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
     Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
     Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
@@ -66,6 +66,9 @@ pub const TRAPS: [Trap; 38] = [
     Trap { plant: Plant::PartWithoutHeir, script: uploads::a_part_is_replaced_after_its_completion },
     Trap { plant: Plant::Core(Bug::EventOverwritten), script: World::swarm_versions },
     Trap { plant: Plant::Core(Bug::ResolutionAnnounced), script: World::swarm_conflicts },
+    Trap { plant: Plant::Core(Bug::ImportRevives), script: World::race_an_import },
+    Trap { plant: Plant::Core(Bug::ImportMarkKept), script: World::race_an_import },
+    Trap { plant: Plant::Core(Bug::EarlyDeleteForgotten), script: World::race_an_import },
     Trap { plant: Plant::Core(Bug::LockIgnored), script: World::swarm_versions },
     Trap { plant: Plant::Core(Bug::LoserSuperseded), script: World::swarm_conflicts },
     Trap { plant: Plant::Core(Bug::LoserLockDropped), script: World::hold_on_the_losing_side },

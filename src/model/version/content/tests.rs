@@ -17,6 +17,7 @@ use crate::item::ItemHasher;
 use crate::object::archive::{ArchiveLink, Versioning};
 use crate::object::checksum::ChecksumType;
 use crate::object::checksum::{Algorithm, Checksum, Digest};
+use crate::object::import::{ImportState, Imported};
 use crate::object::lock::{DefaultRetention, LockMode, LockSettings, Period, Retention};
 use crate::object::parts::Parts;
 use crate::object::{Acl, Tags};
@@ -64,6 +65,7 @@ fn object() -> Object {
         written: Some(Stamp(3)),
         has_id: true,
         is_archived: true,
+        imported: Some(Imported { id: ObjectVersionId::Stamp(Stamp(3)), date: WallTime(0) }),
     }
 }
 
@@ -85,7 +87,7 @@ fn part() -> Content {
 }
 
 fn marker() -> DeleteMarker {
-    DeleteMarker { bucket: "app".into(), key: "key".into(), written: Stamp(3), has_id: true }
+    DeleteMarker { bucket: "app".into(), key: "key".into(), written: Stamp(3), has_id: true, imported: None }
 }
 
 fn bucket() -> BucketSettings {
@@ -109,6 +111,7 @@ fn bucket() -> BucketSettings {
         transition_minimum: Some("size".into()),
         max_retention_days: Some(1),
         wants_encryption: true,
+        import: Some(ImportState::default()),
         events: vec![EventRule { webhook: "hook".into(), on: vec!["s3:ObjectCreated:*".into()], ..EventRule::default() }],
         tags: tags(),
     };

@@ -53,7 +53,7 @@ impl EventOutbox {
         made: &BTreeMap<BlobId, Version>,
         time: WallTime,
     ) {
-        let Some(kind) = kind_of(request, config) else { return };
+        let Some(kind) = kind_of(request, config).filter(|_| !config.is_importing()) else { return };
         let covering = config.events.iter().filter(|rule| rule.covers(kind, key));
         for (webhook, rule) in BTreeMap::from_iter(covering.rev().map(|rule| (rule.webhook_name(), rule))) {
             let (version, payload) = if let Some(Action::Destroy(id)) = request.edit.as_ref().map(|edit| &edit.action) {
@@ -124,7 +124,7 @@ fn kind_of(request: &WriteRequest, config: &BucketConfig) -> Option<EventKind> {
         });
     };
     match &edit.action {
-        Action::Mark => Some(removal(true)),
+        Action::Mark | Action::ImportMarker(_) => Some(removal(true)),
         Action::Destroy(_) => Some(removal(false)),
         Action::Revert(_) => Some(EventKind::Copy),
         Action::Annotate { annotation: Annotation::Tags(tags), .. } if tags.0.is_empty() => Some(EventKind::TagsDeleted),

@@ -11,7 +11,7 @@ mod conflicts;
 
 use std::collections::BTreeMap;
 
-use super::Judge;
+use super::{Judge, imports};
 use crate::model::bucket::BucketConfig;
 use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
@@ -98,8 +98,10 @@ impl<S: Store> Versions<'_, '_, S> {
     fn edit(&mut self, edit: &Edit) -> Result<(), Stop> {
         let check = |record: &Record| self.request.condition.check(record, &Content::Tombstone);
         match edit.action {
-            Action::Mark | Action::Revert(_) if self.config.versioning.is_none() => Err(Rejection::NoSuchVersion.into()),
-            Action::Mark => check(&self.before).map_err(Stop::from).and_then(|()| self.add(None)),
+            Action::Mark | Action::ImportMarker(_) | Action::Revert(_) if self.config.versioning.is_none() => {
+                Err(Rejection::NoSuchVersion.into())
+            }
+            Action::Mark | Action::ImportMarker(_) => check(&self.before).map_err(Stop::from).and_then(|()| self.add(None)),
             Action::Revert(id) => {
                 check(&self.before)?;
                 let (_, source) = self.find(Some(id))?;
@@ -131,8 +133,10 @@ impl<S: Store> Versions<'_, '_, S> {
     /// Adds a version with that payload, or a delete marker.
     fn add(&mut self, payload: Option<Payload>) -> Result<(), Stop> {
         let key = self.request.id.blob;
+        let imported = imports::imported_by(self.request).filter(|_| self.resolving.is_none());
         // A resolution must not replace the null version, because no client has asked for that.
-        let has_id = self.config.keeps_versions() || self.resolving.is_some();
+        let has_id =
+            imported.map_or(self.config.keeps_versions(), |imported| imported.id != ObjectVersionId::Null) || self.resolving.is_some();
         let mut version = self.write(key, payload.clone().map_or(Content::Tombstone, Content::Payload))?;
         let written = version.stamp;
         let date = version.date();
@@ -141,7 +145,12 @@ impl<S: Store> Versions<'_, '_, S> {
         {
             object.written = Some(written);
             object.has_id = has_id;
-            if let Some(default) = self.config.lock.and_then(|lock| lock.retention(self.cx.now.wall)).filter(|_| object.retention.is_none())
+            object.imported = imported;
+            if let Some(default) = self
+                .config
+                .lock
+                .and_then(|lock| lock.retention(self.cx.now.wall))
+                .filter(|_| object.retention.is_none() && imported.is_none())
             {
                 if !self.cx.time.may_begin_retention() && !is_planted(Bug::RetentionWithoutTime) {
                     return Err(Stop::NoTime);
@@ -159,7 +168,7 @@ impl<S: Store> Versions<'_, '_, S> {
             self.write(self.id_of(ObjectVersionId::Null), Content::Tombstone)?;
         }
         if payload.is_none() {
-            let marker = DeleteMarker { bucket: self.bucket.to_owned(), key: self.key.to_owned(), written, has_id };
+            let marker = DeleteMarker { bucket: self.bucket.to_owned(), key: self.key.to_owned(), written, has_id, imported };
             let marker = Content::DeleteMarker(marker.into());
             let blob = self.archive_of(&marker);
             let mut marker = self.write(blob, marker)?;

@@ -12,6 +12,8 @@
 //! 5. **Each acknowledged version and marker has exactly one event**, and no event lacks its write. Within a timeline,
 //!    the events of a key are in the order of its versions.
 
+mod imports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,0 +1,197 @@
+//! Maps MinIO's IAM policies to the permissions of a key. They never allow more than the policies do.
+//!
+//! 1. What may take a right away makes the whole policy unusable: a `Deny`, a condition, or an unknown element. The one
+//!    exception is a condition on `s3:prefix`, which a permission can say exactly.
+//! 2. What only adds a right that no permission can say is left out, and named.
+//!
+//! `tests/s3/switch.py` compares the result with what MinIO itself allows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_cdn_model::bucket::policy::{each, listed_prefixes, matches_any, prefix_of, texts};
+use gossip_cdn_model::grant::scope::Permission;
+use serde_json::Value;
+
+/// The rights on objects, each with the actions that it needs.
+const ON_OBJECTS: [(&str, &[&str]); 5] = [
+    ("get", &["s3:GetObject"]),
+    ("write", &["s3:PutObject"]),
+    ("delete", &["s3:DeleteObject"]),
+    // Unlike Amazon S3, MinIO does not ask for s3:DeleteObjectVersion.
+    ("destroy", &["s3:DeleteObject"]),
+    ("lock", &["s3:PutObjectRetention", "s3:PutObjectLegalHold"]),
+];
+const LIST: &str = "list";
+/// These two are on a whole bucket.
+const MAKE_BUCKET: &str = "create";
+const ADMIN: &str = "admin";
+/// The actions that those rights stand for or include.
+const MAPPED: &str = "GetObject GetObjectVersion GetObjectTagging GetObjectVersionTagging GetObjectAttributes GetObjectRetention \
+    GetObjectLegalHold PutObject PutObjectTagging DeleteObjectTagging PutObjectRetention PutObjectLegalHold AbortMultipartUpload \
+    ListMultipartUploadParts ListBucketMultipartUploads DeleteObject DeleteObjectVersion ListBucket ListBucketVersions \
+    ListAllMyBuckets HeadBucket CreateBucket GetBucketLocation GetBucketVersioning GetBucketObjectLockConfiguration";
+
+/// What some policies allow.
+#[derive(Debug, Default)]
+pub(super) struct Rights {
+    grants: BTreeSet<Grant>,
+    /// What they allow besides.
+    pub(super) unmapped: BTreeSet<String>,
+}
+
+/// One right in one place.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Grant {
+    /// A name, which may end in `*`.
+    bucket: String,
+    prefix: String,
+    right: &'static str,
+}
+
+impl Grant {
+    fn covers(&self, other: &Self) -> bool {
+        self.common(other).as_ref() == Some(other)
+    }
+
+    /// What both allow.
+    fn common(&self, other: &Self) -> Option<Self> {
+        let both = [(self, other), (other, self)];
+        let narrower =
+            |is_wider: fn(&Self, &Self) -> bool| both.into_iter().find(|(wide, narrow)| is_wider(wide, narrow)).map(|(_, narrow)| narrow);
+        Some(Self {
+            bucket: narrower(|wide, narrow| matches_any(&[&wide.bucket], &narrow.bucket))?.bucket.clone(),
+            prefix: narrower(|wide, narrow| narrow.prefix.starts_with(&wide.prefix))?.prefix.clone(),
+            right: narrower(|wide, narrow| [ADMIN, narrow.right].contains(&wide.right))?.right,
+        })
+    }
+
+    fn place(&self) -> String {
+        if [ADMIN, MAKE_BUCKET].contains(&self.right) { self.bucket.clone() } else { format!("{}/{}*", self.bucket, self.prefix) }
+    }
+}
+
+impl Rights {
+    /// Everything in all buckets.
+    pub(super) fn all() -> Self {
+        let mut rights = Self::default();
+        rights.grant(ADMIN, "*", "*");
+        rights
+    }
+
+    /// Adds a policy of that user. The error completes a sentence about the policy.
+    pub(super) fn add(&mut self, policy: &Value, user: &str) -> Result<(), String> {
+        let policy = policy.to_string().replace("${aws:username}", user);
+        let policy: Value = serde_json::from_str(&policy).map_err(|_| "cannot be read")?;
+        for statement in each(&policy["Statement"]) {
+            let mut names = statement.as_object().ok_or("is missing or empty")?.keys();
+            if let Some(name) = names.find(|name| !["Sid", "Effect", "Action", "Resource", "Condition"].contains(&name.as_str())) {
+                return Err(format!("has the element {name}"));
+            } else if statement["Effect"] != "Allow" {
+                return Err("has a Deny".to_owned());
+            }
+            let listed = statement.get("Condition").map(|condition| listed_prefixes(condition).ok_or("has a condition")).transpose()?;
+            let actions = texts(&statement["Action"])?;
+            let is_mapped =
+                |action: &&str| action.strip_prefix("s3:").is_some_and(|name| name == "*" || MAPPED.split(' ').any(|known| known == name));
+            self.unmapped
+                .extend(actions.iter().filter(|action| !is_mapped(action)).map(|action| format!("the action {action}, or part of it")));
+            for resource in statement.get("Resource").map_or(Ok(vec![]), texts)? {
+                self.allow(&actions, resource.strip_prefix("arn:aws:s3:::").unwrap_or(resource), listed.as_deref());
+            }
+        }
+        Ok(())
+    }
+
+    /// `listed` has the patterns of a condition on `s3:prefix`, which only a listing meets.
+    fn allow(&mut self, actions: &[&str], resource: &str, listed: Option<&[&str]>) {
+        let has = |action: &&str| matches_any(actions, action);
+        let (bucket, keys) = match resource.split_once('/') {
+            Some((bucket, keys)) => (bucket, Some(keys)),
+            None => (resource, resource.ends_with('*').then_some("*")),
+        };
+        // Unlike Amazon S3, MinIO lets `BUCKET/*` match the bucket itself.
+        let is_whole = keys.is_none_or(|keys| keys == "*");
+        if is_whole && has(&"s3:ListBucket") {
+            for prefixes in listed.unwrap_or(&["*"]) {
+                self.grant(LIST, bucket, prefixes);
+            }
+        }
+        if listed.is_some() {
+            return;
+        }
+        if is_whole && has(&"s3:CreateBucket") {
+            self.grant(MAKE_BUCKET, bucket, "*");
+        }
+        let Some(keys) = keys else { return };
+        if is_whole && actions.iter().any(|action| ["*", "s3:*"].contains(action)) {
+            self.grant(ADMIN, bucket, keys);
+        }
+        for (right, _) in ON_OBJECTS.iter().filter(|(_, needed)| needed.iter().all(has)) {
+            self.grant(right, bucket, keys);
+        }
+    }
+
+    fn grant(&mut self, right: &'static str, bucket: &str, keys: &str) {
+        let grant = prefix_of(keys).map(|prefix| Grant { bucket: bucket.to_owned(), prefix: prefix.to_owned(), right });
+        match grant.filter(|grant| !keys.contains("${") && format!("{right}:{}", grant.place()).parse::<Permission>().is_ok()) {
+            Some(grant) => _ = self.grants.insert(grant),
+            None => _ = self.unmapped.insert(format!("its rights on {bucket}/{keys}, which is not a prefix followed by *")),
+        }
+    }
+
+    /// What both allow.
+    pub(super) fn within(self, other: &Self) -> Self {
+        let grants = self.grants.iter().flat_map(|own| other.grants.iter().filter_map(|theirs| own.common(theirs))).collect();
+        Self { grants, ..self }
+    }
+
+    /// The fewest permissions that say the same.
+    pub(super) fn permissions(&self) -> Vec<String> {
+        let mut by_place: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for grant in &self.grants {
+            let is_covered = |wanted: &Grant| self.grants.iter().any(|other| other != grant && other.covers(wanted));
+            // The right to create a bucket is also that to upload into it.
+            let is_too_wide = grant.right == MAKE_BUCKET && !is_covered(&Grant { right: "write", ..grant.clone() });
+            if !is_covered(grant) && !is_too_wide {
+                by_place.entry(grant.place()).or_default().push(grant.right);
+            }
+        }
+        by_place.into_iter().map(|(place, rights)| format!("{}:{place}", rights.join(","))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rights(action: &str, resource: &str) -> Rights {
+        let mut rights = Rights::default();
+        let policy = json!({ "Statement": [{ "Effect": "Allow", "Action": action, "Resource": format!("arn:aws:s3:::{resource}") }] });
+        rights.add(&policy, "ann").unwrap();
+        rights
+    }
+
+    #[test]
+    fn what_no_permission_can_say_is_left_out() {
+        for (action, resource, expected) in [
+            ("s3:*", "*", "admin:*"),
+            ("s3:*", "shop", "list:shop/*"),
+            ("s3:GetObject", "home/${aws:username}/*", "get:home/ann/*"),
+            ("s3:GetObject", "home/${jwt:sub}/*", ""),
+            ("s3:GetObject", "shop/*.jpg", ""),
+            ("s3:GetObject", "shop/one", ""),
+            ("s3:GetObject", "s?op/*", ""),
+        ] {
+            let rights = rights(action, resource);
+            assert_eq!((rights.permissions().join(" ").as_str(), rights.unmapped.is_empty()), (expected, !expected.is_empty()));
+        }
+    }
+
+    #[test]
+    fn a_service_account_gets_only_what_its_user_has_too() {
+        assert_eq!(rights("s3:GetObject", "*/img/*").within(&rights("s3:*", "logs-*")).permissions(), ["get:logs-*/img/*"]);
+        assert!(rights("s3:*", "logs/*").within(&rights("s3:*", "logs-*")).permissions().is_empty());
+    }
+}

@@ -1,0 +1,69 @@
+//! The routes that `gossip-cdn import` uses besides the S3 API.
+
+use actix_web::web::{Data, Query};
+use actix_web::{HttpRequest, HttpResponse, get, put};
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
+use gossip_cdn_protocol::model::object::import::ImportState;
+use gossip_cdn_schema::buckets::import::{ComparedPage, ImportsResponse};
+use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::Resource;
+use serde::Deserialize;
+
+use crate::auth::may::{AnyKey, May, MayAdmin, WholeBucket};
+use crate::body::JsonBody;
+use crate::errors::HttpError;
+use crate::{NO_STORE, auth};
+
+/// Where a page begins.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PageQuery {
+    /// The last key of the previous page.
+    after: Option<String>,
+    /// The id of its last version.
+    #[param(value_type = Option<String>)]
+    version: Option<ObjectVersionId>,
+}
+
+/// Lists the buckets that were imported, or are being imported.
+#[utoipa::path(tag = "buckets", responses((status = 200, description = "The imports", body = ImportsResponse)))]
+#[get("/-/imports")]
+pub(crate) async fn list_imports(
+    AnyKey(principal): AnyKey,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let mut buckets = service.buckets_of(&principal, &auth::freshness(&request), ("", "", usize::MAX)).await?;
+    buckets.retain(|bucket| service.allows(&principal, Right::Admin, Resource::Bucket(&bucket.name)));
+    let imports = buckets.into_iter().filter_map(|bucket| Some((bucket.name, bucket.config.import?))).collect();
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(ImportsResponse { imports }))
+}
+
+/// Begins, continues or ends the import into a bucket.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")), request_body = Object,
+    responses((status = 204, description = "The state is stored"),
+    (status = 409, description = "The bucket is eventual", content_type = "application/problem+json")))]
+#[put("/-/imports/{bucket}")]
+pub(crate) async fn put_import(
+    May(WholeBucket(name)): MayAdmin<WholeBucket>,
+    JsonBody(state): JsonBody<ImportState>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Box::pin(service.set_import(&name, &state)).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Lists the versions in a bucket with everything that an import compares.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), PageQuery),
+    responses((status = 200, description = "A page of versions; it is empty if there is no such bucket", body = ComparedPage)))]
+#[get("/-/imports/{bucket}")]
+pub(crate) async fn compare(
+    May(WholeBucket(name)): MayAdmin<WholeBucket>,
+    query: Query<PageQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let page = service.compared_versions(&name, query.after.as_deref().unwrap_or_default(), query.version).await?;
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(page))
+}

@@ -1,0 +1,75 @@
+//! What objects and buckets remember of their import from another S3 server (proposal 0066).
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::archive::ObjectVersionId;
+use crate::time::WallTime;
+use crate::version::{Content, Version};
+
+/// Longest version id of another server, in bytes. MinIO's have 36, and Amazon's 32.
+const MAX_ID: usize = 64;
+/// The name in [`Version::more`] that marks the write of an import. Its text is empty.
+const BY_IMPORT: &str = "import";
+
+/// The identity that a version or a delete marker had at the other server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Imported {
+    /// Its id.
+    pub id: ObjectVersionId,
+    /// Its date.
+    pub date: WallTime,
+}
+
+/// A version id of another server: visible ASCII characters, padded with zeros.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ForeignId([u8; MAX_ID]);
+
+/// The import into a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportState {
+    /// The URL of the other server.
+    pub source: String,
+    /// Whether it has not ended. Until then nothing expires, and there are no events.
+    pub is_running: bool,
+    /// A hash of each setting as the import has left it. If a setting has another one, a client has changed it.
+    pub settings: BTreeMap<String, String>,
+}
+
+impl ForeignId {
+    pub(super) fn new(text: &str) -> Option<Self> {
+        let mut bytes = [0; MAX_ID];
+        bytes.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
+        (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())).then_some(Self(bytes))
+    }
+}
+
+impl fmt::Display for ForeignId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(String::from_utf8_lossy(&self.0).trim_end_matches('\0'))
+    }
+}
+
+impl Content {
+    /// Its identity at another server, if it was imported.
+    pub fn imported(&self) -> Option<Imported> {
+        if let Self::DeleteMarker(marker) = self { marker.imported } else { self.object()?.imported }
+    }
+}
+
+impl Version {
+    /// Whether an import has written it. A client's change of an imported object makes a version without this mark.
+    pub fn is_by_import(&self) -> bool {
+        self.more.contains_key(BY_IMPORT)
+    }
+
+    /// Sets or removes that mark. Call it before the version is signed.
+    pub fn set_by_import(&mut self, is_by_import: bool) {
+        self.more.remove(BY_IMPORT);
+        self.more.extend(is_by_import.then(|| (BY_IMPORT.to_owned(), String::new())));
+    }
+}

@@ -1,0 +1,70 @@
+//! What `gossip-cdn import` and a node say to each other.
+
+use std::collections::BTreeMap;
+
+use gossip_cdn_model::object::Tags;
+use gossip_cdn_model::object::import::{ImportState, Imported};
+use gossip_cdn_model::object::lock::Retention;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Makes an S3 request the write of an import. Its value is an [`ImportHeader`] in JSON.
+pub const IMPORT_HEADER: &str = "x-amz-gossip-import";
+/// In an admin's answer to HeadBucket, the URL from which the bucket is imported.
+pub const SOURCE_HEADER: &str = "x-amz-gossip-import-source";
+
+/// What a new version or delete marker keeps from the other server. It is empty for any other change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportHeader {
+    /// The id and the date.
+    pub imported: Option<Imported>,
+    /// The entity tag, without quotation marks.
+    pub etag: Option<String>,
+}
+
+/// The imports into the buckets in which the client has the admin right.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ImportsResponse {
+    /// Their states, by the name of the bucket.
+    #[schema(value_type = Object)]
+    pub imports: BTreeMap<String, ImportState>,
+}
+
+/// A version or a delete marker at either server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComparedVersion {
+    /// Its key.
+    pub key: String,
+    /// Its id and its date.
+    pub identity: Imported,
+    /// Its entity tag without quotation marks; `None` for a delete marker.
+    pub etag: Option<String>,
+    /// Its length in bytes.
+    pub size: u64,
+    /// `None` if the listing does not have them.
+    pub annotations: Option<Annotations>,
+    /// Whether a client of this network has written or changed it.
+    pub is_by_client: bool,
+}
+
+/// What can change about a version after its upload.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Annotations {
+    /// Its tags.
+    pub tags: Tags,
+    /// Its retention, even if that has ended.
+    pub retention: Option<Retention>,
+    /// Whether its legal hold is on; `None` if it never had one.
+    pub legal_hold: Option<bool>,
+}
+
+/// A page of the versions in a bucket.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ComparedPage {
+    /// The versions in the order of their keys, the newest of each key first.
+    #[schema(value_type = Vec<Object>)]
+    pub versions: Vec<ComparedVersion>,
+    /// The query parameters of the next page, or null on the last page.
+    pub next: Option<BTreeMap<String, String>>,
+}
