@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use actix_web::rt::{System, SystemRunner};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use gossip_cdn_cli::{ClientCommand, USAGE, usage};
+use gossip_cdn_cli::{ClientCommand, DownloadArgs, USAGE, backup_url, download_backup, usage};
 use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig, ROOT_KEY_HELP};
 use gossip_cdn_daemon::{self as daemon, RestoreArgs, RestoreError, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
@@ -52,7 +52,12 @@ enum Command {
     #[command(after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
                             gossip-cdn restore --in-place --data ./copy-of-node-1\n\n\
                             To put a folder of a bucket back to an earlier time: gossip-cdn restore photos/2026 --at \"2026-12-24 18:00\"")]
-    Restore(RestoreArgs),
+    Restore {
+        #[command(flatten)]
+        arguments: RestoreArgs,
+        #[command(flatten)]
+        download: DownloadArgs,
+    },
     /// Print a completion script for a shell
     #[command(after_help = "Example: gossip-cdn completions bash > ~/.local/share/bash-completion/completions/gossip-cdn")]
     Completions {
@@ -82,7 +87,7 @@ enum Invocation {
     /// Serve as a small network.
     Demo(DemoConfig),
     /// Prepare a data folder.
-    Restore(RestoreArgs),
+    Restore(RestoreArgs, DownloadArgs),
     /// Write the manual pages into this folder.
     Manual(PathBuf),
     /// Print this and exit.
@@ -114,7 +119,7 @@ fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invo
         }
         Command::Bootstrap(config) => config.check().map(|()| Invocation::Bootstrap(config)).map_err(Misuse::Config),
         Command::Demo(config) => config.check().map(|()| Invocation::Demo(config)).map_err(Misuse::Config),
-        Command::Restore(arguments) => Ok(Invocation::Restore(arguments)),
+        Command::Restore { arguments, download } => Ok(Invocation::Restore(arguments, download)),
         Command::Completions { shell } => Ok(Invocation::Print(completions(shell))),
         Command::Manual { folder } => Ok(Invocation::Manual(folder)),
         Command::Reference => Ok(Invocation::Print(usage::reference(Cli::command()).into_bytes())),
@@ -135,7 +140,7 @@ fn main() {
         Ok(Invocation::Node(config)) => (node(*config), None),
         Ok(Invocation::Bootstrap(config)) => (bootstrap(config), None),
         Ok(Invocation::Demo(config)) => (demo(config), None),
-        Ok(Invocation::Restore(arguments)) => (restore(arguments), None),
+        Ok(Invocation::Restore(arguments, download)) => (restore(arguments, download), None),
         Ok(Invocation::Manual(folder)) => (manual(&folder), None),
         Ok(Invocation::Print(text)) => (print(&text), None),
         Ok(Invocation::Client(command)) => {
@@ -188,8 +193,23 @@ fn demo(config: DemoConfig) -> i32 {
     serve(config.log_format, &config.log.clone(), daemon::run_demo(config, announce))
 }
 
-fn restore(arguments: RestoreArgs) -> i32 {
-    match daemon::restore(arguments) {
+fn restore(mut arguments: RestoreArgs, download: DownloadArgs) -> i32 {
+    let Some(url) = arguments.backup.as_deref().and_then(backup_url) else { return report_restore(daemon::restore(arguments)) };
+    let folder = download.download_to.clone().unwrap_or_else(|| arguments.data.with_added_extension("download"));
+    if let Err(error) = System::new().block_on(download_backup(url, download, arguments.previous, &folder)) {
+        return complain(&error, 1);
+    }
+    arguments.backup = Some(folder.clone());
+    arguments.previous = false;
+    let result = daemon::restore(arguments);
+    if result.is_err() || std::fs::remove_dir_all(&folder).is_err() {
+        complain(&format!("the decrypted backup is still in {}", folder.display()), 0);
+    }
+    report_restore(result)
+}
+
+fn report_restore(result: Result<daemon::Restored, RestoreError>) -> i32 {
+    match result {
         Ok(restored) => restored.notes.iter().fold(i32::from(restored.is_damaged), |code, note| complain(note, code)),
         Err(error @ RestoreError::Usage(_)) => complain(&error, USAGE),
         Err(error) => complain(&error, 1),

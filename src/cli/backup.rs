@@ -1,30 +1,44 @@
-//! The `backup` command: copies a running node into a folder. Later runs copy only the contents that are new.
+//! The `backup` command: copies a running node into a folder, or to another S3 server. Later runs copy only the
+//! contents that are new.
 
+#[cfg(feature = "remote-backup")]
+mod download;
 mod folder;
+#[cfg(feature = "remote-backup")]
+mod packs;
+#[cfg(feature = "remote-backup")]
+mod upload;
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use awc::ClientResponse;
 use awc::http::Method;
 use bytes::BytesMut;
 use clap::Args;
+use gossip_cdn_model::ContentHash;
 use gossip_cdn_schema::backup::{Frame, Manifest};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::StatusResponse;
 use indicatif::HumanBytes;
 
 use self::folder::BackupFolder;
-use super::client::chunk;
+use super::client::{Client, chunk};
 use super::error::{CommandError, Tally};
+use super::remote::Region;
 use super::screen::{Screen, printable};
 use super::{Connection, Outcome};
 
 /// Arguments of `backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// Folder for the backup: a new or empty one, or the one of the last run
-    #[arg(value_name = "DIR")]
-    dir: PathBuf,
+    /// Folder for the backup: a new or empty one, or the one of the last run. Or a place at another S3 server, as
+    /// `https://HOST/BUCKET/PREFIX`
+    #[arg(value_name = "DIR|URL")]
+    destination: PathBuf,
+    /// With a URL: encrypt the backup for this public key, which `age-keygen` prints; can be repeated
+    #[arg(long = "recipient", value_name = "KEY")]
+    recipients: Vec<String>,
     /// Leave out the contents that only other nodes have. Back up every node then
     #[arg(long)]
     local: bool,
@@ -35,10 +49,59 @@ pub struct BackupArgs {
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
+    region: Region,
+    #[command(flatten)]
     connection: Connection,
 }
 
-pub(crate) async fn run(screen: &Screen, BackupArgs { dir, local, verify, replace, connection }: BackupArgs) -> Outcome {
+/// The arguments of `restore` for a backup at another S3 server.
+#[derive(Debug, Args)]
+pub struct DownloadArgs {
+    /// With a URL: the file with the private key, from `age-keygen`
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    /// With a URL: the folder that holds the decrypted backup until it is restored [default: the data folder's name
+    /// with .download]
+    #[arg(long, value_name = "DIR", requires = "identity")]
+    pub download_to: Option<PathBuf>,
+    #[command(flatten)]
+    region: Region,
+}
+
+/// The place of a backup, if it is at another S3 server.
+pub fn backup_url(place: &Path) -> Option<&str> {
+    place.to_str().filter(|text| text.contains("://"))
+}
+
+/// Downloads and decrypts the backup at `url`, or the one before it, into a folder from which it can be restored.
+#[cfg_attr(not(feature = "remote-backup"), expect(unused_variables, reason = "it only refuses"))]
+pub async fn download_backup(url: &str, arguments: DownloadArgs, is_previous: bool, dir: &Path) -> Result<(), CommandError> {
+    cfg_select! {
+        feature = "remote-backup" => Box::pin(download::run(&Screen::new(), url, arguments, is_previous, dir)).await,
+        _ => Err(not_built()),
+    }
+}
+
+#[cfg(not(feature = "remote-backup"))]
+fn not_built() -> CommandError {
+    CommandError::Usage("this build has no backups at S3 servers: build the program with `--features remote-backup`".to_owned())
+}
+
+pub(crate) async fn run(screen: &Screen, arguments: BackupArgs) -> Outcome {
+    if backup_url(&arguments.destination).is_none() {
+        return to_folder(screen, arguments).await;
+    }
+    cfg_select! {
+        feature = "remote-backup" => Box::pin(upload::run(screen, arguments)).await,
+        _ => Err(not_built()),
+    }
+}
+
+async fn to_folder(screen: &Screen, arguments: BackupArgs) -> Outcome {
+    let BackupArgs { destination: dir, recipients, local, verify, replace, connection, .. } = arguments;
+    if !recipients.is_empty() {
+        return Err(CommandError::Usage("a backup in a folder is not encrypted; --recipient needs the URL of an S3 bucket".to_owned()));
+    }
     let client = connection.admin().await?;
     let node = printable(&client.json::<StatusResponse>("/status").await?.id);
     let mut folder = BackupFolder::open(&dir)?;
@@ -47,8 +110,8 @@ pub(crate) async fn run(screen: &Screen, BackupArgs { dir, local, verify, replac
     if verify {
         screen.note(&format!("verified the existing backup, and found {}", counted(folder.verify(screen) as u64, "damaged piece")));
     }
-    let request = client.write(Method::POST, &format!("/-/backup?local={local}")).send_body(folder.hashes());
-    let received = receive(screen, client.success(request).await?, &mut folder).await;
+    let response = ask(&client, local, &folder.held).await?;
+    let received = receive(screen, response, async |frame| folder.take(frame)).await;
     // The next run can use the pieces that have arrived, even if this one has failed.
     let manifest = folder.store_staged().and(received).map_err(|error| {
         CommandError::Failed(format!("{error}; the backup in {} is as it was before, and the next run will resume", dir.display()))
@@ -57,14 +120,31 @@ pub(crate) async fn run(screen: &Screen, BackupArgs { dir, local, verify, replac
     check_node(&folder, &manifest.node.to_string())?;
     let manifest = Manifest { unreadable: manifest.unreadable + folder.rejected, ..manifest };
     folder.commit(&manifest)?;
-    let Manifest { name, node, time, files, .. } = &manifest;
-    let (name, time, copied) = (printable(name), printable(time), HumanBytes(folder.copied));
-    screen
-        .note(&format!("{} holds {name} (node {node}) as of {time}, with {files} files and buckets; {copied} were copied", dir.display()));
-    report_gaps(screen, &manifest)
+    report(screen, &dir, &manifest, folder.copied)
 }
 
-async fn receive(screen: &Screen, mut response: ClientResponse, folder: &mut BackupFolder) -> Result<Manifest, CommandError> {
+fn report(screen: &Screen, place: &Path, manifest: &Manifest, copied: u64) -> Outcome {
+    let Manifest { name, node, time, files, .. } = manifest;
+    let (name, time, copied) = (printable(name), printable(time), HumanBytes(copied));
+    screen.note(&format!(
+        "{} holds {name} (node {node}) as of {time}, with {files} files and buckets; {copied} were copied",
+        place.display()
+    ));
+    report_gaps(screen, manifest)
+}
+
+/// Asks the node for a backup without the pieces that are `held` already.
+async fn ask(client: &Client, is_local: bool, held: &BTreeSet<ContentHash>) -> Result<ClientResponse, CommandError> {
+    let hashes = Vec::from_iter(held.iter().flat_map(|hash| hash.0));
+    client.success(client.write(Method::POST, &format!("/-/backup?local={is_local}")).send_body(hashes)).await
+}
+
+/// Passes on all frames but the last.
+async fn receive(
+    screen: &Screen,
+    mut response: ClientResponse,
+    mut take: impl AsyncFnMut(Frame) -> Result<(), CommandError>,
+) -> Result<Manifest, CommandError> {
     let (bar, mut buffer) = (screen.bar("backup", None), BytesMut::new());
     while let Some(bytes) = chunk(&mut response).await? {
         bar.inc(bytes.len() as u64);
@@ -72,10 +152,7 @@ async fn receive(screen: &Screen, mut response: ClientResponse, folder: &mut Bac
         let invalid = |error| CommandError::Failed(format!("the response is not a backup: {error}"));
         while let Some(frame) = Frame::decode(&mut buffer).map_err(invalid)? {
             match frame {
-                Frame::Data(bytes) => folder.append(&bytes)?,
-                Frame::Piece(hash) => folder.end_piece(hash)?,
-                Frame::Discard => folder.discard(),
-                Frame::Keep(hashes) => folder.keep(hashes),
+                Frame::Data(_) | Frame::Piece(_) | Frame::Discard | Frame::Keep(_) => take(frame).await?,
                 Frame::Failed(why) => return Err(CommandError::Failed(format!("the node gave up: {}", printable(&why)))),
                 Frame::End(manifest) => {
                     bar.finish_and_clear();
@@ -102,7 +179,7 @@ fn report_gaps(screen: &Screen, &Manifest { skipped, unreadable, is_current, .. 
         format!(
             "the backup lacks the contents of {}, which no live node could provide intact. If they were overwritten \
              meanwhile, run the command again; otherwise see `gossip-cdn ls --lost` and `gossip-cdn data scrub`. Until a run is \
-             complete, nothing is removed from the folder, and `gossip-cdn restore --previous` gives the backup from before",
+             complete, nothing is removed from the backup, and `gossip-cdn restore --previous` gives the backup from before",
             counted(unreadable, "file")
         )
     });

@@ -9,7 +9,7 @@
 //! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets, sites and their caches |
 //! | `network`, `doctor`, `placement`, `disks` | members, diagnosis, replication settings, the disks of a node |
 //! | `health` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
-//! | `backup` | copying a running node into a folder |
+//! | `backup` | copying a running node into a folder or to another S3 server, and downloading it again |
 //! | `owners`, `access_keys`, `shares` | the network secret, invitations, expulsions, access keys and shared links |
 //! | `setup`, `webhooks` | setup files; the receivers of bucket events |
 //! | `import`, `remote` | copying from another S3 server; the client for it |
@@ -49,6 +49,7 @@ use gossip_cdn_client::{address, client, connector};
 use health::{salvage, scrub};
 use screen::Screen;
 
+pub use self::backup::{DownloadArgs, backup_url, download_backup};
 use self::credentials::login;
 use self::health::recover;
 use self::owners::secret;
@@ -96,18 +97,19 @@ pub enum ClientCommand {
                             gossip-cdn purge https://www.example.org/news/ --prefix\n         \
                             gossip-cdn purge https://www.example.org --group prices")]
     Purge(purge::PurgeArgs),
-    /// Copy a running node into a folder; later runs copy only the contents that are new
+    /// Copy a running node into a folder, or encrypted to another S3 server; later runs copy only the contents that are new
     ///
     /// The backup shows one moment, and has all files, access keys and shared links. It contains secret keys, so a
     /// locked node gives it only to its admin key: run the command on the node's machine. An interrupted run leaves the
     /// previous backup intact. To use a backup, see `gossip-cdn restore`.
-    #[command(after_help = "Example: gossip-cdn backup /mnt/backups/node-1")]
+    #[command(after_help = "Example: gossip-cdn backup /mnt/backups/node-1\n         \
+        gossip-cdn backup https://s3.example.org/backups/node-1 --recipient age1...")]
     Backup(backup::BackupArgs),
     /// Copy the buckets of another S3 server, with their settings, versions, tags and locks; prints what is not kept
     ///
     /// It never writes to the other server, and never overwrites what a client has written here. The same command
     /// resumes an import that was interrupted. Lifecycle rules and events take effect when the import has ended.
-    #[command(after_help = "Example: GOSSIP_CDN_REMOTE_KEY=ID:SECRET gossip-cdn import http://10.0.0.9:9000 --users iam.zip --follow")]
+    #[command(after_help = "Example: gossip-cdn import http://10.0.0.9:9000 --users iam.zip --follow")]
     Import(import::ImportArgs),
     /// Make the buckets, keys, sites and webhooks match a file; prints the difference
     ///

@@ -138,6 +138,11 @@ impl Client {
         Self { key: Some(key), ..self }
     }
 
+    /// The key that it sends.
+    pub fn key(&self) -> Option<&Key> {
+        self.key.as_ref()
+    }
+
     /// The same client, whose reads accept outdated answers or not.
     pub fn reading(self, stale: bool) -> Self {
         Self { stale, ..self }

@@ -31,12 +31,12 @@ use crate::archive;
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// Folder that `gossip-cdn backup` has written
+    /// Folder or URL to which `gossip-cdn backup` has written
     #[arg(value_name = "BACKUP", required_unless_present = "in_place")]
-    backup: Option<PathBuf>,
+    pub backup: Option<PathBuf>,
     /// Data folder of the restored node; it must be new or empty
     #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA")]
-    data: PathBuf,
+    pub data: PathBuf,
     /// Put the large files on this disk, as the node's --disk does; may be given several times
     #[arg(long, value_name = "PATH[=SIZE]", conflicts_with = "in_place")]
     disk: Vec<DiskArgument>,
@@ -45,7 +45,7 @@ pub struct RestoreArgs {
     local: bool,
     /// Restore the last backup from before the runs that lacked the contents of some files
     #[arg(long, conflicts_with = "in_place")]
-    previous: bool,
+    pub previous: bool,
     /// Use no backup, because the data folder already holds a copy of a node's folder, such as a disk snapshot
     #[arg(long, conflicts_with = "backup")]
     in_place: bool,

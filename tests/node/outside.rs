@@ -6,6 +6,7 @@ mod acme;
 mod disk_faults;
 mod namespaces;
 mod programs;
+mod remote_backup;
 mod remote_tier;
 mod slow_disk;
 mod thumbnails;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use gossip_cdn_model::ContentHash;
 use gossip_cdn_platform::file::{publish, replace};
-use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PIECES, PREVIOUS, piece_path};
+use gossip_cdn_schema::backup::{Frame, LOCK, MANIFEST, Manifest, PIECES, PREVIOUS, piece_path};
 
 use crate::error::CommandError;
 use crate::screen::{Screen, printable};
@@ -33,7 +33,7 @@ pub(super) struct BackupFolder {
     _lock: File,
     previous: Option<Manifest>,
     /// The pieces that were in the folder before this run, except those that were found damaged.
-    held: BTreeSet<ContentHash>,
+    pub(super) held: BTreeSet<ContentHash>,
     /// The pieces of the new backup.
     needed: BTreeSet<ContentHash>,
     arriving: Option<(File, blake3::Hasher)>,
@@ -94,17 +94,19 @@ impl BackupFolder {
         before - self.held.len()
     }
 
-    /// The hashes of the pieces that the node need not send.
-    pub(super) fn hashes(&self) -> Vec<u8> {
-        self.held.iter().flat_map(|hash| hash.0).collect()
-    }
-
-    pub(super) fn keep(&mut self, hashes: Vec<ContentHash>) {
-        self.needed.extend(hashes);
+    /// Stores a frame of the node's response.
+    pub(super) fn take(&mut self, frame: Frame) -> Result<(), CommandError> {
+        match frame {
+            Frame::Data(bytes) => self.append(&bytes)?,
+            Frame::Piece(hash) => self.end_piece(hash)?,
+            Frame::Discard | Frame::Failed(_) | Frame::End(_) => self.arriving = None,
+            Frame::Keep(hashes) => self.needed.extend(hashes),
+        }
+        Ok(())
     }
 
     /// Adds bytes to the piece that is arriving.
-    pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         let (mut file, mut hasher) = self.take_arriving()?;
         hasher.update(bytes);
         file.write_all(bytes).map_err(|error| self.unwritable(&error))?;
@@ -119,7 +121,7 @@ impl BackupFolder {
     }
 
     /// Ends the piece that is arriving. It is dropped if it does not have that hash.
-    pub(super) fn end_piece(&mut self, hash: ContentHash) -> Result<(), CommandError> {
+    fn end_piece(&mut self, hash: ContentHash) -> Result<(), CommandError> {
         let (file, hasher) = self.take_arriving()?;
         if hasher.finalize() == hash.0 {
             self.staged.push((file, hash));
@@ -127,10 +129,6 @@ impl BackupFolder {
             self.rejected += 1;
         }
         if self.staged.len() >= MAX_STAGED { self.store_staged() } else { Ok(()) }
-    }
-
-    pub(super) fn discard(&mut self) {
-        self.arriving = None;
     }
 
     fn take_arriving(&mut self) -> Result<(File, blake3::Hasher), CommandError> {
