@@ -35,6 +35,7 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
+use super::bridge::utf8_headers::Verified;
 use super::checksums::fields;
 use super::errors::{ApiError, api_error, refusal};
 use super::{Api, Call, conditions, declared, forward, parameters, validation, xml};
@@ -70,7 +71,8 @@ impl S3Auth for Api {
 #[async_trait::async_trait]
 impl S3Access for Api {
     async fn check(&self, asked: &mut S3AccessContext<'_>) -> S3Result<()> {
-        SendWrapper::new(self.0.admit(asked)).await.map_err(|error| self.0.with_request_id(error))
+        let is_signed = asked.credentials().is_some() || asked.extensions_mut().get::<Verified>().is_some();
+        SendWrapper::new(self.0.admit(asked, is_signed)).await.map_err(|error| self.0.with_request_id(error))
     }
 }
 
@@ -124,9 +126,9 @@ impl Call {
     }
 
     /// Runs after the signature was checked, and before `s3s` reads the body.
-    async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), ApiError> {
+    async fn admit(&self, asked: &S3AccessContext<'_>, is_signed: bool) -> Result<(), ApiError> {
         let (operation, bucket) = (asked.s3_op().name(), asked.s3_path().get_bucket_name());
-        let is_proven = self.log_in(asked.credentials().is_some(), operation)?;
+        let is_proven = self.log_in(is_signed, operation)?;
         let key = asked.s3_path().get_object_key();
         let allowed = self.authorize(operation, bucket, key).await;
         let is_public = PUBLIC.contains(&operation) && matches!(allowed, Ok(Exposure::Public));

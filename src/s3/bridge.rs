@@ -2,6 +2,7 @@
 //! two depend on different versions of the `http` crate.
 
 mod frames;
+pub(super) mod utf8_headers;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -138,12 +139,20 @@ async fn ask_s3s(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
         target.extend(["?", query]);
     }
     let api = Api(SendWrapper::new(Rc::clone(call)));
-    let mut service = S3ServiceBuilder::new(api.clone());
-    service.set_auth(api.clone());
-    service.set_access(api.clone());
-    service.set_host(api);
-    service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
-    let answer = service.build().call(incoming(call, &target)?).await;
+    let service = || {
+        let mut service = S3ServiceBuilder::new(api.clone());
+        service.set_auth(api.clone());
+        service.set_access(api.clone());
+        service.set_host(api.clone());
+        service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
+        service
+    };
+    let request = incoming(call, &target)?;
+    let answer = if utf8_headers::among(request.headers()).is_empty() {
+        service().build().call(request).await
+    } else {
+        Box::pin(utf8_headers::ask(service, request)).await
+    };
     if let Some(xml) = call.unparsed_parts.take() {
         return Box::pin(completion::complete_from_xml(call, &xml)).await;
     }

@@ -73,6 +73,7 @@ use send_wrapper::SendWrapper;
 
 use self::access::On;
 pub use self::bridge::serve;
+use self::bridge::utf8_headers::Verified;
 pub use self::buckets::cors::Cors;
 use self::buckets::{acl, cors, encryption, events, lifecycle, policy};
 use self::errors::{ApiError, api_error};
@@ -146,7 +147,7 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl s3s::S3 for Api {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                self.0.trailers.set(request.trailing_headers);
+                self.0.trailers.set(request.trailing_headers.or_else(|| request.extensions.get::<Verified>()?.trailers.clone()));
                 SendWrapper::new(Box::pin($module::$name(&self.0, request.input))).await.map_err(|error| self.0.with_request_id(error))
             })*
         }
