@@ -107,9 +107,14 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     let key: Verbatim<AccessKeyResponse> = client.parse(&collect(client.success(sent).await?).await?)?;
     let id = printable(&key.read.id);
     let secret = printable(&key.read.secret.unwrap_or_default());
-    screen.line(&if json { key.json.to_string() } else { format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}") })?;
+    if json {
+        screen.line(&key.json.to_string())?;
+    } else if !given {
+        screen.line(&format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"))?;
+    }
+    let once = if given { "" } else { "The secret is shown only once. " };
     screen.note(&format!(
-        "The secret is shown only once. The key (permissions: {}) is valid on all your nodes until {}. Use its id and its \
+        "{once}The key (permissions: {}) is valid on all your nodes until {}. Use its id and its \
          secret in S3 clients, `curl -u ID:SECRET`, the console or `gossip-cdn login`. To revoke it: gossip-cdn key revoke {id}",
         printable(&key.read.may.join(" ")),
         printable(key.read.until.as_deref().unwrap_or("it is revoked"))

@@ -9,7 +9,7 @@ use gossip_cdn_service::auth::{ChosenKey, KeyRequest};
 use gossip_cdn_service::{Error, Service};
 
 use crate::buckets::bytes_in;
-use crate::{Plan, in_entry, invalid};
+use crate::{Plan, fingerprint_of, in_entry, invalid};
 
 /// A key, and whether it is valid now.
 type HeldKey = (IssuedKey, Result<(), Invalid>);
@@ -38,6 +38,7 @@ impl Plan<'_> {
     pub(crate) async fn plan_keys(&mut self) -> Result<(), Error> {
         let mut held = issued(self.service).await?;
         for (id, wanted) in self.setup.keys.clone() {
+            self.check_not_revoked(&id, &wanted).await.map_err(|error| in_entry("key", &id, error))?;
             self.plan_key(&id, wanted, held.remove(&id)).map_err(|error| in_entry("key", &id, error))?;
         }
         if self.prunes {
@@ -45,6 +46,19 @@ impl Plan<'_> {
                 self.difference.add("key", &id, Some(describe(&key)), None);
                 self.revoked_keys.push(id);
             }
+        }
+        Ok(())
+    }
+
+    /// A revoked secret may have leaked, so a file that still has it must not bring it back.
+    async fn check_not_revoked(&mut self, id: &str, wanted: &KeySetup) -> Result<(), Error> {
+        let Some(secret) = &wanted.secret else { return Ok(()) };
+        let fingerprint = fingerprint_of(&(id, secret)).await?;
+        self.fingerprints.push(fingerprint);
+        if self.service.owner_settings()?.applied.contains(&fingerprint)
+            && matches!(self.service.find_key(id).await?, Err(Invalid::Revoked))
+        {
+            return Err(invalid("This key was revoked. Give it a new secret, or remove it from the file."));
         }
         Ok(())
     }

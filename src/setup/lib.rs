@@ -18,6 +18,7 @@ mod sites;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_platform::password;
+use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::system::{OwnerSettings, Webhook};
 use gossip_cdn_schema::setup::Setup;
@@ -29,7 +30,7 @@ use gossip_cdn_service::{Error, ErrorKind, Service};
 
 use self::difference::Difference;
 
-/// How many setups a network remembers.
+/// How many setups and keys a network remembers.
 const MAX_APPLIED: usize = 4096;
 /// What an export has in the place of a text that may be secret. In a setup, it stands for the present text.
 const HIDDEN: &str = "(hidden)";
@@ -39,7 +40,8 @@ pub struct Plan<'a> {
     service: &'a Service,
     /// With its passwords hashed, and its hidden texts filled in.
     setup: Setup,
-    fingerprint: u64,
+    /// That of the whole setup, and that of each key with its secret.
+    fingerprints: Vec<u64>,
     prunes: bool,
     difference: Difference,
     /// The buckets to create or to change.
@@ -57,14 +59,19 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
         setup.sites.extend(bucket.config.site.as_ref().map(|site| (bucket.name.clone(), sites::without_secrets(site))));
         setup.buckets.insert(bucket.name, buckets::describe(&bucket.config));
     }
-    let valid = keys::issued(service).await?.into_iter().filter(|(_, (_, validity))| validity.is_ok());
-    setup.keys = valid.map(|(id, (key, _))| (id, keys::describe(&key))).collect();
+    let kept = keys::issued(service).await?.into_iter().filter(|(_, (_, validity))| *validity != Err(Invalid::Exposed));
+    setup.keys = kept.map(|(id, (key, _))| (id, keys::describe(&key))).collect();
     for (name, webhook) in service.owner_settings()?.webhooks {
-        // A query often has a token.
-        let url = if webhook.url.contains('?') { HIDDEN } else { &webhook.url }.to_owned();
+        let url = if is_plain(&webhook.url) { &webhook.url } else { HIDDEN }.to_owned();
         setup.webhooks.insert(name, WebhookRequest { url, token: None, secret: None, ..describe_webhook(&webhook) });
     }
     Ok(setup)
+}
+
+/// Whether a URL has only a few words after its host. Anything else may be a token.
+fn is_plain(url: &str) -> bool {
+    let path = url.splitn(4, '/').nth(3).unwrap_or_default();
+    !url.contains('?') && path.len() <= 24 && path.bytes().all(|byte| byte.is_ascii_lowercase() || b"/-_".contains(&byte))
 }
 
 /// Applies a setup, unless the network has done so before. Returns the changes. If this node knows that it was applied,
@@ -100,8 +107,8 @@ fn invalid(why: impl Into<String>) -> Error {
     Error::Invalid("bad-setup", why.into())
 }
 
-async fn fingerprint_of(setup: &Setup) -> Result<u64, Error> {
-    let text = serde_json::to_string(setup).map_err(Error::internal)?;
+async fn fingerprint_of(value: &impl serde::Serialize) -> Result<u64, Error> {
+    let text = serde_json::to_string(value).map_err(Error::internal)?;
     let fingerprint = tokio::task::spawn_blocking(move || password::fingerprint(&text)).await.map_err(|_| Error::Stopped)?;
     fingerprint.ok_or_else(|| Error::internal("a setup cannot be hashed"))
 }
@@ -113,7 +120,7 @@ impl<'a> Plan<'a> {
         service.refresh_sites()?;
         let mut plan = Self {
             service,
-            fingerprint: fingerprint_of(&setup).await?,
+            fingerprints: vec![fingerprint_of(&setup).await?],
             setup,
             prunes,
             difference: Difference::default(),
@@ -160,9 +167,8 @@ impl<'a> Plan<'a> {
             service.revoke_key(id.clone()).await?;
         }
         let remember = |OwnerSettings { applied, .. }: &mut OwnerSettings| {
-            if !applied.contains(&self.fingerprint) {
-                applied.push(self.fingerprint);
-            }
+            applied.retain(|known| !self.fingerprints.contains(known));
+            applied.extend(&self.fingerprints);
             applied.drain(..applied.len().saturating_sub(MAX_APPLIED));
             Ok(())
         };
@@ -215,6 +221,9 @@ impl<'a> Plan<'a> {
         check_place(name, "").map_err(Error::Object)?;
         let mut after = before.cloned().unwrap_or_default();
         self.configure(name, &mut after)?;
+        if let Some(used) = self.removed_webhooks.iter().find(|name| after.events.iter().any(|rule| rule.webhook_name() == *name)) {
+            return Err(invalid(format!("Pruning would remove the webhook {used}, to which it sends events. Add that to the file.")));
+        }
         check_rules(settings, &after.events)?;
         if before != Some(&after) {
             self.service.buckets.check_configure_even_if_new(name, |config| self.configure(name, config)).await?;
