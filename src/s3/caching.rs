@@ -8,8 +8,9 @@
 //!    `BUCKET.name` only this API answers, so this rule does not apply there.
 
 use actix_web::http::Method;
-use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_schema::buckets::import::STORED_HEADERS;
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::buckets::BucketConfig;
 
@@ -37,6 +38,11 @@ pub(super) fn restrict(call: &Call, headers: &mut HeaderMap) {
     headers.insert(header::VARY, const { HeaderValue::from_static("Authorization, Origin") });
     if call.request.method() == Method::HEAD && call.header("authorization").is_some() {
         return;
+    }
+    for (name, copy) in STORED_HEADERS {
+        if let Some(value) = headers.get(name).cloned() {
+            headers.insert(HeaderName::from_static(copy), value);
+        }
     }
     call.exposure.get().restrict_caching(headers);
     if !headers.contains_key(header::CACHE_CONTROL) {

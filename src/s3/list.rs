@@ -179,6 +179,14 @@ pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVers
 pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipartUploadsInput) -> Answer<dto::ListMultipartUploadsOutput> {
     let dto::ListMultipartUploadsInput { bucket, encoding_type, key_marker, max_uploads, upload_id_marker, .. } = input;
     let (listing, after) = (Listing::of(call, &bucket, max_uploads).await?, key_marker.unwrap_or_default());
+    // Rights on objects alone, as MinIO's `writeonly` has, must not show what others upload.
+    if call.principal().issued_key().is_some_and(|key| !key.scope.allows_making(&bucket)) {
+        call.service.authorize_private(
+            &call.principal(),
+            Right::List,
+            Resource::Listing(call.service.buckets.owner, &bucket, &listing.prefix),
+        )?;
+    }
     let uploads = call.service.multipart.list(call.freshness(), &bucket, &listing.prefix).await?;
     let uploads =
         Vec::from_iter(uploads.into_iter().map(|(upload, begun)| (upload.object.key, upload.id.to_string(), begun.min(call.now()))));

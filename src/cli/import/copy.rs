@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::stream;
 use gossip_cdn_model::object::checksum::Algorithm;
 use gossip_cdn_model::object::is_kept_header;
+use gossip_cdn_schema::buckets::import::STORED_HEADERS;
 use gossip_cdn_schema::buckets::import::{Annotations, ComparedVersion};
 use gossip_cdn_schema::time::rfc3339;
 use indicatif::ProgressBar;
@@ -101,9 +102,13 @@ impl Copier<'_> {
     }
 
     async fn copy_part(&self, version: &ComparedVersion, upload: (&str, &str), number: u32) -> Result<String, S3Error> {
-        let download = self.source.get(version, Some(number)).await?;
-        let size = header(&download, "content-length").and_then(|size| size.parse().ok());
         let request = self.target.request(Method::PUT, &version.key, &[upload, ("partNumber", &number.to_string())]);
+        let download = match self.source.get(version, Some(number)).await {
+            // MinIO answers so for an empty last part. The completion checks the size of the whole.
+            Err(error) if error.is_any(&[416]) => return entity_tag(self.target.success(0, request.send_body("")).await?).await,
+            download => download?,
+        };
+        let size = header(&download, "content-length").and_then(|size| size.parse().ok());
         self.pass_on(download, size.ok_or_else(|| S3Error::other("the source does not say how long a part is"))?, request).await
     }
 
@@ -119,10 +124,7 @@ impl Copier<'_> {
                 }
                 _ => Err(CommandError::Failed("the source has sent more or fewer bytes than it lists".to_owned())),
             });
-        let response = self.target.success(size, request.send_body(SizedStream::new(size, body))).await?;
-        let etag = header(&response, "etag").unwrap_or_default().to_owned();
-        collect(response).await?;
-        Ok(etag)
+        entity_tag(self.target.success(size, request.send_body(SizedStream::new(size, body))).await?).await
     }
 
     /// The headers of the upload, given the response to a download.
@@ -139,9 +141,20 @@ impl Copier<'_> {
             ("x-amz-acl", self.source.acl(version).await?.map(str::to_owned)),
         ];
         let kept = download.headers().iter().filter(|(name, _)| is_kept_header(name.as_str()) || *name == "content-type");
-        let kept = kept.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec()));
-        Ok(kept.chain(further.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.into_bytes())))).collect())
+        let mut kept = Headers::from_iter(kept.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())));
+        for (name, stored) in STORED_HEADERS.into_iter().filter(|_| self.source.is_node) {
+            kept.retain(|(other, _)| other != name);
+            kept.extend(download.headers().get(stored).map(|value| (name.to_owned(), value.as_bytes().to_vec())));
+        }
+        Ok(kept.into_iter().chain(further.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.into_bytes())))).collect())
     }
+}
+
+/// Reads the response to an upload to its end.
+async fn entity_tag(response: ClientResponse) -> Result<String, S3Error> {
+    let etag = header(&response, "etag").unwrap_or_default().to_owned();
+    collect(response).await?;
+    Ok(etag)
 }
 
 fn with_headers(request: ClientRequest, headers: &Headers) -> ClientRequest {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use awc::http::StatusCode;
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
+use gossip_cdn_model::object::archive::ObjectVersionId;
 use gossip_cdn_model::object::check_place;
 use gossip_cdn_schema::buckets::import::ComparedVersion;
 
@@ -79,6 +80,9 @@ impl Pass<'_> {
                 self.on_client(key);
             }
         } else if self.mode == Mode::Compare {
+            // MinIO can list a null marker with a new date each time.
+            let is_null_marker = |version: &ComparedVersion| version.etag.is_none() && version.identity.id == ObjectVersionId::Null;
+            steps.retain(|step| !matches!(step, Step::Add(version) if is_null_marker(version) && held.iter().any(is_null_marker)));
             for step in steps {
                 self.findings.is_unfinished.update(|before| before || !matches!(step, Step::Remove(_)));
                 self.import.report(&self.path(key), &step.difference());
@@ -96,7 +100,7 @@ impl Pass<'_> {
                 Ok(true) => self.count(step),
                 Ok(false) => {}
                 // The source has changed since its listing, which the next pass will see.
-                Err(error) if error.is_any(&[404, 412]) && self.is_outdated(step).await? => {}
+                Err(error) if error.is_any(&[404, 405, 412]) && self.is_outdated(step).await? => {}
                 Err(error) if error.is_any(&[412]) => self.on_client(key),
                 Err(error) if error.may_pass() => {
                     // If either server is down, the other keys would fail too.
@@ -152,7 +156,7 @@ impl Pass<'_> {
     async fn is_gone(&self, version: &ComparedVersion) -> Result<bool, S3Error> {
         match self.copier.source.head(version, None).await {
             Err(error) if error.may_pass() => Err(error),
-            answer => Ok(answer.is_err_and(|error| error.is_any(&[404, 412]))),
+            answer => Ok(answer.is_err_and(|error| error.is_any(&[404, 412]) || version.etag.is_some() && error.is_any(&[405]))),
         }
     }
 

@@ -94,7 +94,7 @@ impl Rights {
             let is_mapped =
                 |action: &&str| action.strip_prefix("s3:").is_some_and(|name| name == "*" || MAPPED.split(' ').any(|known| known == name));
             self.unmapped
-                .extend(actions.iter().filter(|action| !is_mapped(action)).map(|action| format!("the action {action}, or part of it")));
+                .extend(actions.iter().filter(|action| !is_mapped(action)).map(|action| format!("MinIO's action {action}, or part of it")));
             for resource in statement.get("Resource").map_or(Ok(vec![]), texts)? {
                 self.allow(&actions, resource.strip_prefix("arn:aws:s3:::").unwrap_or(resource), listed.as_deref());
             }

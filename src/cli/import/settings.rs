@@ -4,14 +4,15 @@
 //! setting only while it is still that.
 
 use awc::http::Method;
-use gossip_cdn_model::bucket::events::EventKind;
+use gossip_cdn_model::bucket::events::{EventKind, EventRule};
 use gossip_cdn_model::bucket::policy::Policy;
 use gossip_cdn_model::object::import::ImportState;
+use gossip_cdn_schema::webhooks::WebhooksResponse;
 use serde_json::Value;
 
 use super::source::{SourceBucket, is_public_acl};
 use super::target::TargetBucket;
-use crate::remote::{S3Error, parse_xml};
+use crate::remote::{S3Error, parse_xml, text_of};
 
 /// In an order in which the node accepts them, and in which the bucket is never more public than the source's.
 const COPIED: [&str; 9] =
@@ -37,6 +38,12 @@ pub(super) async fn copy(
             lacking.push(format!("its policy, so that makes nothing public: {why}"));
             wanted.clear();
         }
+        if name == "notification"
+            && let Some(webhook) = missing_webhook(target, &wanted).await
+        {
+            lacking.push(format!("its events; first run `gossip-cdn webhook set {webhook} URL`"));
+            continue;
+        }
         let Some(state) = state.as_deref_mut() else { continue };
         match merge(target, name, &wanted, state).await {
             Ok(true) => {}
@@ -52,6 +59,20 @@ pub(super) async fn copy(
         lacking.push("its public ACL; see `gossip-cdn bucket public`".to_owned());
     }
     Ok(lacking)
+}
+
+/// A webhook that rules for events name, and that this network does not have.
+async fn missing_webhook(target: &TargetBucket<'_>, document: &str) -> Option<String> {
+    let parsed = parse_xml(document.as_bytes()).ok()?;
+    for arn in parsed.descendants().filter_map(|rule| text_of(rule, "Queue")) {
+        let rule = EventRule { webhook: arn.to_owned(), ..EventRule::default() };
+        // The admin of a single bucket may not list them. The node then judges the rules.
+        let known = target.client.json::<WebhooksResponse>("/-/webhooks").await.ok()?;
+        if !known.webhooks.iter().any(|webhook| webhook.name == rule.webhook_name()) {
+            return Some(rule.webhook_name().to_owned());
+        }
+    }
+    None
 }
 
 /// Returns false if the source has a setting that gives way to one from here.

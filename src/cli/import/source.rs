@@ -24,6 +24,8 @@ pub(super) struct SourceBucket<'a> {
     has_versions: bool,
     /// MinIO has no ACLs, and its listings can have the tags and the locks.
     is_minio: bool,
+    /// Whether its server is a node of another network.
+    pub(super) is_node: bool,
     /// Whether its server lets a private ACL override the bucket's policy, as a node does.
     has_private_acls: bool,
 }
@@ -55,9 +57,10 @@ impl Source {
             )));
         }
         let is_minio = header(&head, "server") == Some("MinIO");
-        let mut bucket = SourceBucket { server: &self.0, name, has_versions: false, is_minio, has_private_acls: false };
+        let is_node = header(&head, "x-amz-bucket-region") == Some("gossip");
+        let mut bucket = SourceBucket { server: &self.0, name, has_versions: false, is_minio, is_node, has_private_acls: false };
         bucket.has_versions = bucket.setting("versioning").await?.contains("<Status>");
-        bucket.has_private_acls = header(&head, "x-amz-bucket-region") == Some("gossip") && !bucket.setting("policy").await?.is_empty();
+        bucket.has_private_acls = is_node && !bucket.setting("policy").await?.is_empty();
         Ok(bucket)
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use awc::http::Method;
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_model::grant::scope::KeyScope;
-use gossip_cdn_schema::access::AccessKeyRequest;
+use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeysResponse};
 use serde_json::Value;
 
 use super::Import;
@@ -89,9 +89,11 @@ impl Export {
         if self.0["users"][user]["status"] != "enabled" {
             return Err(format!("the user {user} is disabled, or comes from another identity provider"));
         }
-        let is_in = |group: &Value| {
-            group["status"] == "enabled" && group["members"].as_array().is_some_and(|all| all.iter().any(|one| one == user))
-        };
+        let is_in = |group: &Value| group["members"].as_array().is_some_and(|all| all.iter().any(|one| one == user));
+        // MinIO 2025-01-20 then denies even what the user's own policies allow.
+        if let Some((name, _)) = self.entries("groups").find(|(_, group)| is_in(group) && group["status"] != "enabled") {
+            return Err(format!("its group {name} is disabled"));
+        }
         let of_groups = self.entries("groups").filter(|(_, group)| is_in(group)).map(|(name, _)| &self.0["group_mappings"][name]);
         let names = of_groups
             .chain([&self.0["user_mappings"][user]])
@@ -131,7 +133,13 @@ pub(super) async fn issue(import: &Import<'_>, accounts: Vec<Account>, is_dry_ru
         let may = match rights.and_then(|rights| checked(rights.permissions())) {
             Ok(may) => may,
             Err(why) => {
-                import.report(&subject, &format!("it gets no rights, because {why}"));
+                let held = client.json::<AccessKeysResponse>("/-/keys").await?.keys;
+                let verdict = if held.iter().any(|key| key.id == id) {
+                    "it exists here already and keeps its rights; you may want to revoke it"
+                } else {
+                    "it gets no rights"
+                };
+                import.report(&subject, &format!("{verdict}, because {why}"));
                 continue;
             }
         };

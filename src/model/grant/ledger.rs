@@ -349,7 +349,7 @@ mod tests {
         let mut charge = |at, bytes| ledger.apply(LedgerChange::Charge(KeyId(1), bytes), node(at), NOW);
         assert!((0..MAX_COUNTING).all(|at| charge(at, 2).is_ok()));
         assert_eq!(charge(MAX_COUNTING, 1), Err(LedgerError::TooManyNodes));
-        assert_eq!((charge(0, 5), charge(0, 4)), (Err(LedgerError::Spent(4)), Ok(())));
+        assert_eq!((charge(0, 13), charge(0, 12)), (Err(LedgerError::Spent(12)), Ok(())));
     }
 
     #[test]

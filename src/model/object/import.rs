@@ -36,6 +36,9 @@ pub struct ImportState {
     pub source: String,
     /// Whether it has not ended. Until then nothing expires, and there are no events.
     pub is_running: bool,
+    /// Whether the bucket had events when the import began. Its clients' writes then go on having them. The node sets this.
+    #[serde(default)]
+    pub had_events: bool,
     /// A hash of each setting as the import has left it. If a setting has another one, a client has changed it.
     pub settings: BTreeMap<String, String>,
 }

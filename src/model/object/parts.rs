@@ -116,8 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_parts_keep_their_checksums_with_every_algorithm() {
-        for algorithm in Algorithm::ALL {
+    fn ten_thousand_parts_keep_their_checksums_with_every_algorithm_but_sha_512() {
+        assert_eq!(object(Algorithm::Sha512, |_| 5 << 20).validate(), Err(ObjectError::PartsTooLarge));
+        for algorithm in Algorithm::ALL.into_iter().filter(|algorithm| *algorithm != Algorithm::Sha512) {
             let sent = object(algorithm, |number| if number < MAX_PARTS - 1 { 5 << 20 } else { 1 });
             let read: Object = serde_json::from_slice(&json::to_bytes(&sent)).unwrap();
             assert_eq!(read.validate(), Ok(()));

@@ -30,8 +30,11 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
         refuse("Only a strong bucket can be a site with releases. The site of an eventual one needs files = \"bucket\".")
     } else if after.has_releases() && (!after.public.is_empty() || after.policy.is_some()) {
         refuse("The bucket of a site with releases cannot be public or have a policy, because its rules and passwords would not apply.")
+    } else if before.lock.is_some() && !after.keeps_versions() {
+        // The AWS provider 6.46 of OpenTofu looks for these words when it destroys a bucket.
+        refuse("An Object Lock configuration is present on this bucket, so the versioning state cannot be changed.")
     } else if after.lock.is_some() && !after.keeps_versions() {
-        refuse("Object lock needs versioning to be enabled, and to stay so.")
+        refuse("Object lock needs versioning to be enabled.")
     } else if default_days.zip(after.max_retention_days).is_some_and(|(default, longest)| default > u64::from(longest)) {
         refuse("The default retention cannot be longer than the bucket's longest retention. Shorten it, or raise --max-retention.")
     } else {

@@ -24,7 +24,9 @@ impl Service {
             return Err(Error::Invalid("bad-settings", "The source of an import must be a URL.".to_owned()));
         }
         let set = |config: &mut BucketConfig| {
-            config.import = Some(state.clone());
+            let running = config.import.as_ref().filter(|import| import.is_running);
+            let had_events = running.map_or(!config.events.is_empty(), |import| import.had_events);
+            config.import = Some(ImportState { had_events, ..state.clone() });
             Ok(())
         };
         self.buckets.configure(bucket, set).await?;
