@@ -17,6 +17,12 @@ existingSecret: ""
 # Further variables for all nodes, such as `S3_BUCKET: app,logs`. `gossip-cdn node --help` lists them.
 env: {}
 
+# The text of a setup file with buckets, keys, sites and webhooks: `--set-file setup=setup.toml`. It goes into a
+# ConfigMap, so write its secrets as `{ from_env = "NAME" }`.
+setup: ""
+# The names of the Secrets that have those variables.
+setupSecrets: []
+
 # The names under which clients reach the nodes, apart from those of the service.
 hosts: []
 

@@ -285,3 +285,16 @@ tests:
         exp_samples:
           - {labels: '{alertname="GossipCdnCertificateExpiring", instance="a"}', value: 1}
           - {labels: '{alertname="GossipCdnCertificateExpiring", instance="b"}', value: 1}
+
+  - name: a webhook fires after a quarter of an hour, and at its first dropped event
+    interval: 1m
+    input_series:
+      - {series: 'gossip_cdn_webhook_delay_seconds{job="gossip-cdn", instance="a", webhook="w"}', values: 0+60x16}
+      - {series: 'gossip_cdn_webhook_dropped_events{job="gossip-cdn", instance="a", webhook="w"}', values: 0x15 1}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 15m, exp_samples: []}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="GossipCdnEventsDelayed"}', value: 1}
+          - {labels: '{alertname="GossipCdnEventsDropped"}', value: 1}

@@ -181,3 +181,17 @@ groups:
         annotations:
           summary: The certificate of {{ $labels.instance }} is missing, or expires within a week
           description: Replace the files of --tls-cert. With --tls-name, the log shows why the renewal fails.
+
+      - alert: GossipCdnEventsDelayed
+        expr: max by (job, webhook) (gossip_cdn_webhook_delay_seconds) > 900
+        labels: {severity: warning}
+        annotations:
+          summary: Bucket events have waited for the webhook {{ $labels.webhook }} for {{ $value | humanizeDuration }}
+          description: Repair the receiver. `gossip-cdn webhook ls` shows the last error.
+
+      - alert: GossipCdnEventsDropped
+        expr: max by (job, webhook) (gossip_cdn_webhook_dropped_events) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The webhook {{ $labels.webhook }} has missed {{ $value }} bucket events
+          description: Let the receiver read its buckets again, and then run `gossip-cdn webhook reset`.

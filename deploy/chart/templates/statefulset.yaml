@@ -15,7 +15,8 @@ spec:
   template:
     metadata:
       labels: {{- include "gossip-cdn.labels" . | nindent 8 }}
-      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
+      # A new setup restarts the pods, and the first of them applies it.
+      annotations: {{- merge (dict "checksum/setup" (sha256sum .Values.setup)) .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       # The variables for a service named gossip-cdn would look like settings of the node.
@@ -49,6 +50,9 @@ spec:
           args: [node]
           envFrom:
             - secretRef: { name: {{ .Values.existingSecret | default $name }} }
+            {{- range .Values.setupSecrets }}
+            - secretRef: { name: {{ . }} }
+            {{- end }}
           env:
             - { name: GOSSIP_CDN_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: GOSSIP_CDN_ZONE, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
@@ -57,6 +61,9 @@ spec:
             - { name: GOSSIP_CDN_PEERS, value: {{ include "gossip-cdn.peers" . | quote }} }
             - { name: GOSSIP_CDN_HOST, value: {{ include "gossip-cdn.hosts" . | quote }} }
             - { name: GOSSIP_CDN_DATA, value: /data/node }
+            {{- if .Values.setup }}
+            - { name: GOSSIP_CDN_APPLY, value: /setup/setup.toml }
+            {{- end }}
             {{- range $variable, $value := .Values.env }}
             - { name: {{ $variable }}, value: {{ quote $value }} }
             {{- end }}
@@ -78,6 +85,11 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
+      {{- if .Values.setup }}
+            - { name: setup, mountPath: /setup, readOnly: true }
+      volumes:
+        - { name: setup, configMap: { name: {{ $name }}-setup } }
+      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

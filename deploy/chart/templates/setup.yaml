@@ -1,0 +1,9 @@
+{{- with .Values.setup }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "gossip-cdn.name" $ }}-setup
+  labels: {{- include "gossip-cdn.labels" $ | nindent 4 }}
+data:
+  setup.toml: {{ quote . }}
+{{- end }}
