@@ -136,10 +136,11 @@ def minio(guide, internet):
 
     find(r"^[0-9a-f]{40}$", guide.next())
     ready(nodes[0])
-    find("101 matching files", guide.next(MINIO_USER="minio", MINIO_PASSWORD="old-secret"))
-    expect(nodes[0], "rclone lsd new:", r" empty$")
-    nodes[0].sh("rclone deletefile old:logs/1.log; echo late | rclone rcat old:logs/2.log")
-    find("49 matching files", guide.next(BUCKET="logs"))
+    find("would copy 101 of 101", guide.next(MINIO_USER="minio", MINIO_PASSWORD="old-secret"))
+    nodes[0].sh(f"rclone deletefile {old}logs/1.log")
+    ctrl_c = {"gossip-cdn": "timeout --foreground --preserve-status --signal INT 10 gossip-cdn"}
+    find("compared 100 versions in 3 buckets", guide.next(**ctrl_c))
+    nodes[0].sh("rclone config create new s3 provider=Other access_key_id=admin secret_access_key=$GOSSIP_CDN_ROOT_SECRET")
     guide.next()
     guide.next()
     expect(nodes[0], "aws --endpoint-url http://10.0.0.1:7701 s3 ls s3://media/", "AccessDenied")

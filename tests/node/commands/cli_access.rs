@@ -36,7 +36,7 @@ fn an_exported_key_limits_data_commands_but_not_the_management_of_keys() {
     let listed = with_key(&["key", "ls"]).expect(0);
     let row = listed.lines().into_iter().find(|line| line.starts_with(id)).unwrap();
     assert_eq!(Vec::from_iter(row.split_whitespace()), [id, "shop", "read,write,delete:shop", "-", "valid"]);
-    with_key(&["key", "create", "--bucket", "shop/*"]).expect(2);
+    with_key(&["key", "create", "--bucket", "shop/*.txt"]).expect(2);
     with_key(&["key", "revoke", id]).expect(0);
     assert!(with_key(&["bucket", "ls"]).expect(1).said.contains("revoked"));
 }

@@ -1,0 +1,377 @@
+"""Leaves a real MinIO: its data, its users, and the tools and compose files around it.
+
+Needs these packages of conda-forge on PATH: minio-server, minio-client, opentofu, terraform-provider-aws, gitea, age,
+rclone and docker-compose. `BINARY` names the build, and `OBJECTS` their number: `tests/s3/run switch.py -v`.
+"""
+
+import base64
+import io
+import itertools
+import json
+import os
+import random
+import shutil
+import statistics
+import subprocess
+import threading
+import time
+import unittest
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import harness
+from botocore.exceptions import ClientError
+from harness import Connection, now, wait_until
+from inventory import differences, inventory
+from load import free_address
+from nodes import FOLDER, KEY, MIB, SECRET, Node, client, network, send
+from receiver import Receiver
+from test_import import REMOTE, TOMORROW, Following, public
+
+Node.binary = os.environ.get("BINARY", Node.binary)
+OBJECTS = int(os.environ.get("OBJECTS", 20_000))
+BUCKETS = "plain", "versions", "locked", "suspended", "web"
+ODD_KEYS = "a b+c%41", "a-b", "a.b", "a/b", "a/", "a0", "ü/<&>?#", "a=b;c,d", "~*'()"
+OLD_SECRET = "an old+secret/1"
+PLAN = """
+terraform {
+  required_providers {
+    aws = { source = "%s/hashicorp/aws" }
+  }
+}
+provider "aws" {
+  s3_use_path_style           = true
+  skip_credentials_validation = true
+  skip_requesting_account_id  = true
+}
+resource "aws_s3_bucket" "it" { bucket = "declared" }
+resource "aws_s3_bucket_versioning" "it" {
+  bucket = aws_s3_bucket.it.id
+  versioning_configuration { status = "Enabled" }
+}
+resource "aws_s3_bucket_cors_configuration" "it" {
+  bucket = aws_s3_bucket.it.id
+  cors_rule {
+    allowed_methods = ["GET", "PUT"]
+    allowed_origins = ["https://example.org"]
+  }
+}
+resource "aws_s3_bucket_lifecycle_configuration" "it" {
+  bucket = aws_s3_bucket.it.id
+  rule {
+    id     = "all"
+    status = "Enabled"
+    filter {}
+    expiration { days = 9 }
+  }
+  rule {
+    id     = "tagged"
+    status = "Enabled"
+    filter {
+      and {
+        prefix = "logs/"
+        tags   = { b = "1", a = "2" }
+      }
+    }
+    noncurrent_version_expiration { noncurrent_days = 3 }
+  }
+}
+resource "aws_s3_bucket_policy" "it" {
+  bucket = aws_s3_bucket.it.id
+  policy = jsonencode(%s)
+}
+resource "aws_s3_bucket_object_lock_configuration" "it" {
+  bucket = aws_s3_bucket_versioning.it.bucket
+  rule {
+    default_retention {
+      mode = "GOVERNANCE"
+      days = 1
+    }
+  }
+}
+"""
+
+
+def allow(actions, *resources, **more):
+    return {"Effect": "Allow", "Action": [f"s3:{name}" for name in actions.split()], "Resource": [f"arn:aws:s3:::{name}" for name in resources], **more}
+
+
+POLICIES = {
+    "bucket": [allow("*", "one", "one/*")],
+    "objects": [allow("GetObject PutObject DeleteObject ListBucket", "one/*")],
+    "pattern": [allow("GetObject ListBucket", "on*")],
+    "prefix": [allow("GetObject PutObject DeleteObject", "one/in/*"), allow("ListBucket", "one")],
+    "all-in-prefix": [allow("*", "one/in/*")],
+    "listed-prefix": [allow("GetObject", "one/in*"), allow("ListBucket", "one", Condition={"StringLike": {"s3:prefix": ["in/*"]}})],
+    "denied": [allow("*", "*"), allow("DeleteObject", "one/*", Effect="Deny")],
+    "conditional": [allow("GetObject", "*"), allow("PutObject", "*", Condition={"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}})],
+}
+
+
+class WithPrograms(unittest.TestCase):
+    maxDiff = None
+
+    def setUp(self):
+        self.folder = FOLDER / uuid.uuid4().hex
+        self.folder.mkdir()
+
+    def say(self, *command, **variables):
+        ended = subprocess.run(command, cwd=self.folder, env=os.environ | variables, capture_output=True, text=True, timeout=900)
+        self.assertEqual(ended.returncode, 0, ended.stdout + ended.stderr)
+        return ended.stdout
+
+    def serve(self, address, path, *command, **variables):
+        with (self.folder / "log").open("a") as log:
+            server = subprocess.Popen(command, cwd=self.folder, env=os.environ | variables, stdout=log, stderr=log)
+        self.addCleanup(lambda: (server.kill(), server.wait()))
+        wait_until(f"{command} answers", lambda: Connection(address, 5).send("GET", path).status == 200, 120, 0.2)
+
+    def new_network(self):
+        nodes = network.__wrapped__()
+        for node in nodes:
+            self.addCleanup(node.kill)
+        wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
+        return nodes
+
+
+class Minio(WithPrograms):
+    def setUp(self):
+        super().setUp()
+        address = "%s:%s" % free_address()
+        self.serve(address, "/minio/health/cluster", "minio", "server", "minio", "--address", address, MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off")
+        self.url = f"http://{address}"
+        self.old = client(self.url)
+        os.environ["MC_HOST_old"] = f"http://{KEY}:{SECRET}@{address}"
+
+    def admin(self, words, *more):
+        self.say("mc", "admin", *words.split(), "old", *more)
+
+    def policy_file(self, statements):
+        (self.folder / "policy.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": statements}))
+        return "policy.json"
+
+    def add_users(self, *policies):
+        for name in policies:
+            if name in POLICIES:
+                self.admin("policy create", name, self.policy_file(POLICIES[name]))
+            self.admin("user add", name, OLD_SECRET)
+            self.admin("policy attach", name, "--user", name)
+
+    def export_users(self):
+        self.admin("cluster iam export")
+        return "--users", self.folder / "old-iam-info.zip"
+
+    def set_versioning(self, bucket, status="Enabled"):
+        self.old.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
+
+    def fill(self):
+        for bucket in BUCKETS:
+            self.old.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=bucket == "locked")
+            for key in ODD_KEYS:
+                self.old.put_object(Bucket=bucket, Key=key)
+        at = {"Bucket": "plain", "Key": "with an empty last part"}
+        at["UploadId"] = self.old.create_multipart_upload(**at, ContentDisposition='inline; filename="ü"')["UploadId"]
+        tags = {number: self.old.upload_part(**at, PartNumber=number, Body=bytes(size))["ETag"] for number, size in [(1, 5 * MIB), (2, 0)]}
+        self.old.complete_multipart_upload(**at, MultipartUpload={"Parts": [{"PartNumber": number, "ETag": tags[number]} for number in tags]})
+        self.set_versioning("versions")
+        self.set_versioning("suspended")
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(self.add_object, range(OBJECTS)))
+        self.set_versioning("suspended", "Suspended")
+        self.say("mc", "ilm", "rule", "add", "old/versions", "--expire-days=300", "--noncurrent-expire-days=30", "--prefix=1/")
+        self.say("mc", "retention", "set", "--default", "governance", "1d", "old/locked")
+        self.say("mc", "anonymous", "set", "download", "old/web/a/")
+        self.say("mc", "tag", "set", "old/plain", "team=web&cost=low")
+
+    def add_object(self, number):
+        at = {"Bucket": BUCKETS[number % 5], "Key": f"{number % 97}/{number}"}
+        more = {"Metadata": {"number": str(number)}, "ContentType": "text/x-test"}
+        if number % 7 == 0:
+            more |= {"Tagging": f"n={number}&with=a%20b", "CacheControl": "max-age=5", "ContentDisposition": "attachment"}
+        if number % 15 == 2:
+            more |= {"ObjectLockMode": random.choice(["GOVERNANCE", "COMPLIANCE"]), "ObjectLockRetainUntilDate": TOMORROW}
+        if number % 35 == 2:
+            more |= {"ObjectLockLegalHoldStatus": "ON"}
+        if number % 1001 == 2:
+            return self.old.upload_fileobj(io.BytesIO(os.urandom(20 * MIB)), *at.values(), ExtraArgs=more)
+        for step in "ppdp" if number % 19 == 0 else "p":
+            self.old.delete_object(**at) if step == "d" else self.old.put_object(**at, **more, Body=os.urandom(random.randrange(20_000)))
+
+    def application(self, s3, has_stopped):
+        """Writes, tags and deletes until it is told to stop, and at least once in each way."""
+        for number in itertools.takewhile(lambda number: number < 60 or not has_stopped.wait(0.02), itertools.count()):
+            at = {"Bucket": BUCKETS[number % 5], "Key": f"app/{random.randrange(100)}"}
+            version = s3.put_object(**at, Body=os.urandom(1000)).get("VersionId")
+            if number % 4 == 0:
+                s3.delete_object(**at)
+            elif number % 4 == 1:
+                s3.put_object_tagging(**at, Tagging={"TagSet": [{"Key": "seen", "Value": str(number)}]})
+            elif number % 4 == 2 and at["Bucket"] == "locked":
+                s3.put_object_legal_hold(**at, LegalHold={"Status": "ON"})
+            elif number % 4 == 2 and version:
+                s3.delete_object(**at, VersionId=s3.list_object_versions(Bucket=at["Bucket"], Prefix=at["Key"])["Versions"][0]["VersionId"])
+
+    def test_an_application_goes_on_and_nothing_differs(self):
+        self.fill()
+        self.add_users("readwrite", "readonly", "writeonly")
+        nodes, flags, has_stopped = self.new_network(), ("--yes", *self.export_users()), threading.Event()
+        self.addCleanup(has_stopped.set)
+        writing = ThreadPoolExecutor().submit(self.application, client(self.url, "readwrite", OLD_SECRET), has_stopped)
+        for kill_at in OBJECTS // 4, OBJECTS // 2, None:
+            following = Following(nodes[0], self.url, *flags)
+            self.addCleanup(following.kill)
+            if kill_at:
+                wait_until("it has copied a part", lambda: nodes[0].status()["blobs"] > kill_at or following.process.poll(), 600, 0.1)
+                following.kill()
+        following.catch_up()
+        time.sleep(15)
+        has_stopped.set()
+        began = now()
+        writing.result()
+        code, said = following.end()
+        print(f"{said}the writes paused for {now() - began:.1f} s")
+        self.assertEqual(code, 0)
+        for bucket in BUCKETS:
+            self.assertEqual(differences(inventory(self.old, bucket), inventory(nodes[1].s3, bucket))[:2], [], bucket)
+        self.assertEqual([send("GET", f"{nodes[2].url}/web/{key}").status for key in ("a/b", "a0")], [200, 401])
+        self.application(client(nodes[2].url, "readwrite", OLD_SECRET), has_stopped)
+
+    def test_speed_beside_rclone(self):
+        remote = lambda url: f":s3,provider=Minio,env_auth,endpoint='{url}':"
+        for bucket, count, size in ("small", OBJECTS // 2, 10_000), ("large", OBJECTS // 200, 8 * MIB):
+            self.old.create_bucket(Bucket=bucket)
+            with ThreadPoolExecutor(8) as pool:
+                list(pool.map(lambda number: self.old.put_object(Bucket=bucket, Key=f"{number % 97}/{number}", Body=os.urandom(size)), range(count)))
+            seconds = {"import": [], "rclone": []}
+            for tool in [*seconds] * 3:
+                nodes = self.new_network()
+                began = now()
+                if tool == "import":
+                    nodes[0].output("import", self.url, "--bucket", bucket, **REMOTE)
+                else:
+                    self.say("rclone", "copy", "--transfers=32", remote(self.url) + bucket, remote(nodes[0].url) + bucket)
+                seconds[tool].append(now() - began)
+                self.assertEqual(nodes[0].ask("GET", f"/-/buckets/{bucket}")["bucket"]["usage"]["objects"], count)
+                for node in nodes:
+                    node.destroy()
+            print(f"{count} objects of {size} bytes:", *(f"{tool} {statistics.median(times):.1f} s" for tool, times in seconds.items()))
+
+    def allowed(self, url, user):
+        """What a user can do at a server."""
+        # MinIO closes some connections after a response, without saying so.
+        root, s3, found = client(url), client(url, user, OLD_SECRET, retries={"total_max_attempts": 3}), set()
+        attempts = [("create_bucket", {"Bucket": f"by-{user}"})]
+        for bucket, folder in itertools.product(["one", "one-more", "two"], ["", "in/", "inner/"]):
+            at = {"Bucket": bucket, "Key": f"{folder}file"}
+            version = at | {"VersionId": root.put_object(**at)["VersionId"]}
+            attempts += [(name, {"Bucket": bucket, "Prefix": folder}) for name in ("list_objects_v2", "list_object_versions")]
+            attempts += [("get_object", at), ("get_object", version), ("put_object", at), ("delete_object", at), ("delete_object", version)]
+            attempts += [("delete_bucket_policy", {"Bucket": bucket})]
+        for name, arguments in attempts:
+            try:
+                getattr(s3, name)(**arguments)
+                found.add(" ".join([name, *(field if field == "VersionId" else value for field, value in arguments.items())]))
+            except ClientError as error:
+                self.assertEqual(error.response["Error"]["Code"], "AccessDenied")
+        return found
+
+    def test_each_user_may_do_exactly_what_it_could(self):
+        for bucket in "one", "one-more", "two":
+            self.old.create_bucket(Bucket=bucket)
+            self.set_versioning(bucket)
+        users = ["readonly", "writeonly", "readwrite", *POLICIES]
+        self.add_users(*users)
+        self.admin("user add", "member", OLD_SECRET)
+        self.admin("group add", "team", "member")
+        self.admin("policy attach", "prefix", "readonly", "--group", "team")
+        self.admin("user add", "locked-out", OLD_SECRET)
+        self.admin("policy attach", "readonly", "--user", "locked-out")
+        self.admin("group add", "former", "locked-out")
+        self.admin("group disable", "former")
+        limit = "--policy", self.policy_file([allow("PutObject ListBucket", "*")])
+        for name, more in {"heir": ["member"], "limited": ["member", *limit], "of-root": [KEY, *limit], "of-denied": ["denied"]}.items():
+            self.admin("user svcacct add", *more, "--access-key", name, "--secret-key", OLD_SECRET)
+            users.append(name)
+        node = self.new_network()[0]
+        ended = node.command("import", self.url, *self.export_users(), **REMOTE)
+        unmapped = ["conditional", "denied", "locked-out", "of-denied"]
+        self.assertEqual([line.split(": ")[1] for line in ended.stdout.splitlines()], [f"key {user}" for user in unmapped], ended)
+        for user in [*users, "member"]:
+            with self.subTest(user):
+                if user in unmapped:
+                    self.assertRaisesRegex(ClientError, "InvalidAccessKeyId", client(node.url, user, OLD_SECRET).list_buckets)
+                else:
+                    self.assertEqual(self.allowed(node.url, user), self.allowed(self.url, user))
+
+    def test_a_network_is_restored_from_its_encrypted_backup(self):
+        nodes, mark = self.new_network(), "confidential"
+        nodes[0].output("data", "settings", "copies=2")
+        nodes[0].s3.create_bucket(Bucket=mark, ObjectLockEnabledForBucket=True)
+        for number, size in enumerate([10, 1000, 200_000] * 30 + [20 * MIB]):
+            nodes[number % 3].s3.put_object(Bucket=mark, Key=f"{mark}{number % 40}", Body=os.urandom(size) + mark.encode())
+        key, before = nodes[0].issue("read"), inventory(nodes[0].s3, mark)
+        self.old.create_bucket(Bucket="offsite")
+        self.say("age-keygen", "-pq", "-o", "key")
+        nodes[0].output("backup", f"{self.url}/offsite", "--recipient", self.say("age-keygen", "-y", "key").strip(), **REMOTE)
+        for node in nodes:
+            node.destroy()
+        for file in (self.folder / "minio").rglob("*"):
+            self.assertFalse(mark in file.name or file.is_file() and mark.encode() in file.read_bytes(), file)
+
+        self.say(Node.binary, "restore", f"{self.url}/offsite", "--identity", "key", "--data", "restored", **REMOTE)
+        first = harness.Node(Node.binary, self.folder / "restored", "--no-bootstrap", log=self.folder / "log").start()
+        self.addCleanup(first.kill)
+        wait_until("it has recovered", lambda: first.command("data", "recover", "--yes").returncode == 0, 180, 1)
+        for _ in range(2):
+            node = Node("--join", first.ask("POST", "/invitations")["invitation"])
+            self.addCleanup(node.kill)
+            wait_until("it is ready", lambda: node.request("GET", "/readyz?strong", check=False).status == 200)
+            self.assertEqual(differences(before, inventory(client(node.url, *key), mark)), [])
+
+
+class Tools(WithPrograms):
+    def test_the_second_plan_of_opentofu_is_empty(self):
+        plugins = Path(shutil.which("tofu")).parents[1] / "plugins"
+        (self.folder / "main.tf").write_text(PLAN % (next(plugins.iterdir()).name, public("declared", "*/pictures/*")))
+        url = self.new_network()[0].url
+        for words in f"init -plugin-dir={plugins}", "apply -auto-approve", "plan -detailed-exitcode", "destroy -auto-approve":
+            self.say("tofu", *words.split(), "-no-color", AWS_ENDPOINT_URL_S3=url)
+
+    def test_mc_waits_and_adds_events(self):
+        node = self.new_network()[0]
+        os.environ["MC_HOST_new"] = f"http://{KEY}:{SECRET}@{node.authority}"
+        receiver = Receiver(node, "PRIMARY")
+        for words in "ready new", "mb new/app", "event add new/app arn:minio:sqs::PRIMARY:webhook --event put", f"cp --attr Content-Disposition=ü {__file__} new/app":
+            self.say("mc", *words.split())
+        wait_until("the event has come", receiver.first_deliveries)
+        self.assertIn("admin API", subprocess.run(["mc", "admin", "user", "ls", "new"], capture_output=True, text=True).stderr)
+
+    def test_the_services_of_the_compose_file_need_no_further_step(self):
+        """Compose reads the file. Its services run as processes, with its commands and variables, and in its order."""
+        example = Path(__file__).resolve().parents[2] / "deploy/gitea"
+        secrets = {f"{name}_S3_SECRET": uuid.uuid4().hex for name in ("GITEA", "UPLOADER")}
+        text = self.say("docker-compose", "--file", example / "compose.yaml", "config", "--format", "json", **secrets)
+        address, (host, port) = "%s:%s" % free_address(), free_address()
+        services = json.loads(text.replace("s3:7701", address).replace("/etc/setup.toml", str(example / "setup.toml")))["services"]
+        clean = "env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY"
+        image = {"GOSSIP_CDN_LISTEN": address, "GOSSIP_CDN_DATA": "data"}
+        self.serve(address, "/readyz", *clean, Node.binary, *services["s3"]["command"], **image, **services["s3"]["environment"])
+        self.say("aws2", *services["uploader"]["command"], **services["uploader"]["environment"])
+        self.assertEqual(send("GET", f"http://{address}/media/hello.txt").data, Path("/etc/os-release").read_bytes())
+
+        # Gitea's image turns its variables into this file.
+        variables = services["gitea"]["environment"] | {"GITEA__server__HTTP_ADDR": host, "GITEA__server__HTTP_PORT": port}
+        (self.folder / "app.ini").write_text("".join("[%s]\n%s = %s\n" % (*name.split("__")[1:], value) for name, value in variables.items()))
+        gitea = "unshare", "--map-user=1000", "--map-group=1000", *clean, "USER=git", "gitea", "-w", self.folder / "gitea", "-c", self.folder / "app.ini"
+        self.serve(f"{host}:{port}", "/api/healthz", *gitea, "web")
+        self.say(*gitea, "admin", "user", "create", "--username=ann", "--password=her-password", "--email=ann@example.org")
+        package, body = f"http://{host}:{port}/api/packages/ann/generic/tool/1/file", os.urandom(20 * MIB)
+        login = {"authorization": "Basic " + base64.b64encode(b"ann:her-password").decode()}
+        self.assertTrue(send("PUT", package, body, login).status == 201 and send("GET", package, None, login).data == body)
+        stored = client(f"http://{address}", "gitea", secrets["GITEA_S3_SECRET"]).list_objects_v2(Bucket="gitea")["Contents"]
+        self.assertIn(len(body), [found["Size"] for found in stored])
+
+
+if __name__ == "__main__":
+    unittest.main(warnings="ignore")

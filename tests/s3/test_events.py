@@ -1,0 +1,84 @@
+"""Tests bucket events."""
+
+from harness import wait_until
+from nodes import Node, WithBucket, post, send
+from receiver import Receiver
+
+
+class Events(WithBucket):
+    def setUp(self):
+        super().setUp()
+        self.s3 = self.a.s3
+        self.receiver = Receiver(self.a, self.bucket, token="sesame")
+
+    def received(self, count):
+        wait_until(f"{count} events have come", lambda: len(self.receiver.first_deliveries()) >= count)
+        return self.receiver.first_deliveries()
+
+    def test_each_kind_of_write_has_its_event_in_order_although_the_receiver_was_down(self):
+        s3 = self.s3
+        s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+        self.receiver.subscribe(s3, self.bucket, ["s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectTagging:*"])
+        self.receiver.is_down = True
+        first = s3.put_object(**self.at, Body=b"a")["VersionId"]
+        self.refused("PreconditionFailed", s3.put_object, **self.at, IfNoneMatch="*")
+        copy = self.b.s3.copy_object(**self.at, CopySource=self.at | {"VersionId": first})["VersionId"]
+        post(self.c.s3.generate_presigned_post(**self.at), b"b")
+        posted = s3.head_object(**self.at)["VersionId"]
+        upload = self.at | {"UploadId": s3.create_multipart_upload(**self.at)["UploadId"]}
+        parts = [{"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"c")["ETag"]}]
+        completed = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})["VersionId"]
+        s3.put_object_tagging(**self.at, VersionId=first, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+        marker = s3.delete_object(**self.at)["VersionId"]
+        s3.delete_object(**self.at, VersionId=marker)
+        self.receiver.is_down = False
+
+        _, names, versions, sequencers = zip(*self.received(7))
+        kinds = "Created:Put Created:Copy Created:Post Created:CompleteMultipartUpload Tagging:Put Removed:DeleteMarkerCreated Removed:Delete"
+        self.assertEqual([*names], ["Object" + kind for kind in kinds.split()])
+        self.assertEqual(versions, (first, copy, posted, completed, first, marker, marker))
+        self.assertEqual([*sequencers], sorted({*sequencers}))
+
+    def test_a_rule_filters_and_reads_back_and_its_arn_chooses_the_spelling(self):
+        filters = {"Key": {"FilterRules": [{"Name": "prefix", "Value": "in/"}, {"Name": "suffix", "Value": ".jpg"}]}}
+        arn = f"arn:minio:sqs::{self.bucket}:webhook"
+        rules = self.receiver.subscribe(self.s3, self.bucket, ["s3:ObjectRemoved:*"], Id="one", Filter=filters, QueueArn=arn)
+        self.assertEqual(self.b.s3.get_bucket_notification_configuration(Bucket=self.bucket)["QueueConfigurations"], rules)
+        for key in "in/a.png", "a.jpg", "in/a b.jpg":
+            self.s3.put_object(Bucket=self.bucket, Key=key)
+            self.s3.delete_object(Bucket=self.bucket, Key=key)
+        self.assertEqual([event[:3] for event in self.received(1)], [("in/a b.jpg", "s3:ObjectRemoved:Delete", None)])
+        token, message = self.receiver.requests[0]
+        self.assertEqual((token, message["Records"][0]["s3"]["object"]["key"]), ("Bearer sesame", "in%2Fa+b.jpg"))
+
+    def test_what_cannot_be_honoured_is_refused(self):
+        subscribe = lambda **more: self.receiver.subscribe(self.s3, self.bucket, **more)
+        self.refused("InvalidArgument", subscribe, QueueArn="arn:minio:sqs::unknown:webhook")
+        self.refused("InvalidArgument", subscribe, QueueArn=f"arn:minio:sqs::{self.bucket}:kafka")
+        self.refused("InvalidArgument", subscribe, events=["s3:ObjectAccessed:*"])
+        headers = {"authorization": "Bearer " + ":".join(self.a.issue("admin:*")), "content-type": "application/json"}
+        self.assertEqual(send("PUT", f"{self.a.url}/-/webhooks/mine", '{"url": "http://127.0.0.1/"}', headers).status, 403)
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?consistency=eventual")
+        self.refused("InvalidBucketState", subscribe)
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?consistency=strong")
+        subscribe()
+        self.assertEqual(self.a.request("PATCH", f"/-/buckets/{self.bucket}?consistency=eventual", check=False).status, 409)
+        self.assertIn("Remove its rule first", self.a.command("webhook", "rm", self.bucket).stderr)
+
+    def test_an_overflow_drops_the_oldest_events_and_is_reported_until_it_is_reset(self):
+        node = Node()
+        self.addCleanup(node.kill)
+        node.s3.create_bucket(Bucket="app")
+        self.receiver = Receiver(node, "small", max_waiting=3)
+        self.receiver.subscribe(node.s3, "app")
+        self.receiver.is_down = True
+        for key in "abcde":
+            node.s3.put_object(Bucket="app", Key=key)
+        wait_until("two are dropped", lambda: node.ask("GET", "/-/webhooks")["webhooks"][0]["waiting"] == 3)
+        node.stop()
+        node.start()
+        self.receiver.is_down = False
+        self.assertEqual({event[0] for event in self.received(3)}, {*"cde"})
+        self.assertRegex(node.command("doctor").stdout, "fault +events.*dropped 2 events")
+        node.output("webhook", "reset", "small")
+        self.assertNotIn("dropped", node.command("doctor").stdout)
