@@ -6,7 +6,7 @@ use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_schema::keys::escaped;
-use gossip_cdn_schema::webhooks::{StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse};
+use gossip_cdn_schema::setup::webhooks::{StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse};
 
 use super::client::collect;
 use super::error::{CommandError, Tally};

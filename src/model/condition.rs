@@ -11,10 +11,10 @@ use crate::blocks::upload::Upload;
 use crate::bucket::{BucketSettings, Incarnation};
 use crate::ids::{BlobId, ContentHash};
 use crate::object::edit::Edit;
+use crate::owner::system::SystemRecord;
 use crate::record::Record;
 use crate::record::json;
 use crate::stamp::Stamp;
-use crate::system::SystemRecord;
 use crate::vector_clock::VectorClock;
 use crate::version::{Content, Payload, PayloadKind, VersionId};
 

@@ -10,7 +10,7 @@
 //! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
 //! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::retention`] |
 //! | the HTTP cache | [`purge`] |
-//! | webhooks and their queues | [`system`] |
+//! | webhooks and their queues | [`owner::system`] |
 //! | for tests | [`fixture`], [`planted`] |
 
 pub mod admission;
@@ -33,7 +33,6 @@ pub mod record;
 pub mod signing;
 pub mod stamp;
 pub mod summary;
-pub mod system;
 pub mod time;
 pub mod vector_clock;
 pub mod version;

@@ -15,6 +15,8 @@
 //! GUID determines whose nodes may write the blob. GUIDs of other UUID versions name no owner and are called
 //! **common**: every owner may write them.
 
+pub mod system;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::BlobId;

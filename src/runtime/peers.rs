@@ -47,7 +47,7 @@ use gossip_cdn_protocol::wire::{
     Answer, Envelope, Incompatible, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL, VERSION, check_version,
 };
 use gossip_cdn_protocol::{BlobId, Member, NodeId, Version};
-use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
+use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
 use gossip_cdn_server::problem;
 use gossip_cdn_store::{Identity, Store};
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use crate::members::MemberStatus;
-use crate::readiness::Unreadiness;
+use crate::status::readiness::Unreadiness;
 use crate::time::rfc3339;
 
 /// The members of the network and their recent gossip exchanges.

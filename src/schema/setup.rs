@@ -1,5 +1,7 @@
 //! A setup: the buckets, keys, sites and webhooks that a network should have (proposal 0065). A file has it in TOML.
 
+pub mod webhooks;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_model::bucket::cors::CorsRule;
@@ -15,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::buckets::Consistency;
-use crate::webhooks::WebhookRequest;
+use crate::setup::webhooks::WebhookRequest;
 
 /// What a network should have, each by its name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

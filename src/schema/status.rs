@@ -1,6 +1,7 @@
 //! Response types of `GET /status` and `POST /scrub`.
 
 pub mod disks;
+pub mod readiness;
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cache::CacheResponse;
-use crate::readiness::Unreadiness;
+use crate::status::readiness::Unreadiness;
 
 /// The status of a node.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

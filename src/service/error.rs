@@ -17,7 +17,7 @@ use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::{ContentHash, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_store::ListError;
 use rustix::io::Errno;

@@ -10,6 +10,7 @@
 //! 4. Bad news does not wait for the end of a count.
 
 mod files;
+pub mod salvage;
 
 use std::pin::pin;
 use std::sync::Arc;

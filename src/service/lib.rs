@@ -18,7 +18,7 @@
 //! | [`pools`] | the limited resources that clients share |
 //! | [`admin`] | what operators see and change: the status, members, invitations |
 //! | [`network`] | queries about other nodes, replication and capacity; recovery from a lost majority |
-//! | [`health`], [`salvage`] | whether the files of the network have their copies; older versions of lost ones |
+//! | [`health`], [`health::salvage`] | whether the files of the network have their copies; older versions of lost ones |
 //! | [`readiness`], [`shutdown`] | whether a node is fit to serve; what it waits for before it stops |
 //! | [`backup`] | a consistent copy of the running node |
 
@@ -41,7 +41,6 @@ pub mod prefetch;
 pub mod quota;
 pub mod read;
 pub mod readiness;
-pub mod salvage;
 mod settings;
 pub mod shutdown;
 pub mod sites;

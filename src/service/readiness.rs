@@ -10,7 +10,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::io::{Barrier, Status};
 use gossip_cdn_protocol::node::{Acceptance, STARTUP_WAIT};
 use gossip_cdn_protocol::{Node, Now, Reachability, Store as _};
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_store::Store;
 

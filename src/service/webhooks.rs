@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::bucket::events::{EventRule, is_webhook_name};
 use gossip_cdn_protocol::model::grant::Secret;
-use gossip_cdn_protocol::model::system::{OwnerSettings, Webhook};
-use gossip_cdn_schema::webhooks::{WebhookRequest, WebhookResponse};
+use gossip_cdn_protocol::model::owner::system::{OwnerSettings, Webhook};
+use gossip_cdn_schema::setup::webhooks::{WebhookRequest, WebhookResponse};
 
 pub use self::delivery::deliver_events;
 pub use self::message::WebhookMessage;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::model::blocks::upload::UploadId;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::system::EventBatch;
+use gossip_cdn_protocol::model::owner::system::EventBatch;
 use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};
 use redb::Error;
 

@@ -2,7 +2,7 @@
 
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
-use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
+use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
 
 use super::Finding;
 use super::storage::{CHECK_DISK, FREE_DISK};

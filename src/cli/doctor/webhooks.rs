@@ -1,7 +1,7 @@
 //! The check of the queues of bucket events.
 
 use gossip_cdn_schema::plural::counted;
-use gossip_cdn_schema::webhooks::{WebhookResponse, WebhooksResponse};
+use gossip_cdn_schema::setup::webhooks::{WebhookResponse, WebhooksResponse};
 
 use super::Finding;
 use crate::client::Client;

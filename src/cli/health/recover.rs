@@ -5,7 +5,7 @@ use std::time::Duration;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_schema::members::{AbsentVoter, RecoveryResponse};
-use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
+use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
 
 use crate::client::{Client, collect, explain};
 use crate::error::{CommandError, Tally};

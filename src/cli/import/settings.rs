@@ -7,7 +7,7 @@ use awc::http::Method;
 use gossip_cdn_model::bucket::events::{EventKind, EventRule};
 use gossip_cdn_model::bucket::policy::Policy;
 use gossip_cdn_model::object::import::ImportState;
-use gossip_cdn_schema::webhooks::WebhooksResponse;
+use gossip_cdn_schema::setup::webhooks::WebhooksResponse;
 use serde_json::Value;
 
 use super::source::{SourceBucket, is_public_acl};

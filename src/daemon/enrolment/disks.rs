@@ -6,7 +6,7 @@
 use gossip_cdn_protocol::NetworkId;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Entrance, NetworkSecret};
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_store::{DiskError, Owner, Store, owner_of_disks};
 use tokio::task::spawn_blocking;
 

@@ -19,7 +19,7 @@ use gossip_cdn_protocol::wire::{Envelope, VERSION};
 use gossip_cdn_protocol::{Member, NodeId};
 use gossip_cdn_runtime::greeting::{Credential, Standing};
 use gossip_cdn_runtime::peers::Greeter;
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_store::{OpenError, checked_json};
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@
 
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_runtime::greeting::{Health, Standing};
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_store::{OpenError, set_aside};
 
 use super::founding::{PAUSE, greeter};

@@ -12,7 +12,7 @@ use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::NetworkId;
 use gossip_cdn_protocol::model::admission::Network;
 use gossip_cdn_runtime::greeting::Standing;
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_store::{Identity, checked_json};
 use serde::{Deserialize, Serialize};
 

@@ -13,7 +13,7 @@ use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_runtime::greeting::{ROUTE, Standing};
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::transport::{self, Transport};
 use gossip_cdn_server::{endpoints, serve};

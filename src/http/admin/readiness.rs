@@ -6,7 +6,7 @@
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_runtime::gossip;
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_server::endpoints::{self, Ready};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 use actix_web::web::{Data, Path};
 use actix_web::{HttpResponse, delete, get, put};
 use gossip_cdn_protocol::model::bucket::events::arn_of;
-use gossip_cdn_schema::webhooks::{StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse};
+use gossip_cdn_schema::setup::webhooks::{StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse};
 use gossip_cdn_server::exposition::Samples;
 use gossip_cdn_service::Service;
 use prometheus_client::registry::Registry;

@@ -18,8 +18,8 @@ use crate::bucket::BucketSettings;
 use crate::ids::{BlobId, ContentHash, Sha256Digest};
 use crate::object::archive::{DeleteMarker, ObjectVersionId};
 use crate::object::{Object, ObjectError, check_place};
+use crate::owner::system::SystemRecord;
 use crate::record::json::is_default;
-use crate::system::SystemRecord;
 use crate::time::WallTime;
 
 /// The content that a version gives its GUID.

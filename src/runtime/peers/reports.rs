@@ -19,7 +19,7 @@ use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_schema::map::Report;
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;

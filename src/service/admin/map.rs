@@ -4,7 +4,7 @@ use gossip_cdn_protocol::io::{self, Status};
 use gossip_cdn_protocol::{WallTime, wire};
 use gossip_cdn_runtime::peers::reports::Said;
 use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView, Report};
-use gossip_cdn_schema::readiness::Unreadiness;
+use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::endpoints::Ready;
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Reads and changes the settings of this node's owner that belong to no bucket.
 
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
-use gossip_cdn_protocol::model::system::{OwnerSettings, SystemRecord};
+use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
 
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
-use gossip_cdn_protocol::model::system::{EventBatch, Webhook};
+use gossip_cdn_protocol::model::owner::system::{EventBatch, Webhook};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 

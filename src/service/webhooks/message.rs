@@ -6,7 +6,7 @@ use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::bucket::events::BucketEvent;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::system::{EventBatch, Webhook};
+use gossip_cdn_protocol::model::owner::system::{EventBatch, Webhook};
 use gossip_cdn_schema::time::rfc3339;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@
 //! ```
 
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::system::EventBatch;
+use gossip_cdn_protocol::model::owner::system::EventBatch;
 use gossip_cdn_protocol::{BlobId, Record, StoreError};
 use uuid::Uuid;
 

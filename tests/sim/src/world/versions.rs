@@ -26,7 +26,7 @@ use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId, Version
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, Retention};
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::system::EventBatch;
+use gossip_cdn_protocol::model::owner::system::EventBatch;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_protocol::{BlobId, Block, Command, Reply, Version, WallTime};
 use rand::RngExt;

@@ -1,0 +1,65 @@
+//! Why a node does not start, or ends by itself.
+
+use std::io::ErrorKind;
+use std::net::SocketAddrV4;
+
+use gossip_cdn_protocol::StoreError;
+use gossip_cdn_store::OpenError;
+
+/// Why a node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The port is taken, or this process may not use it.
+    #[error("{0}; choose another address with --listen")]
+    Listen(std::io::Error),
+    /// One of a demo's ports is taken, or this process may not use it.
+    #[error("{0}; choose other ports with --base-port (0 picks free ports)")]
+    Ports(std::io::Error),
+    /// The data folder cannot be used.
+    #[error(transparent)]
+    Store(#[from] OpenError),
+    /// The data folder was opened, but what is in it cannot be read.
+    #[error("--data: {0}")]
+    Unreadable(StoreError),
+    /// Heartbeats cannot use the local network.
+    #[error("--lan {0}: {1}; choose another multicast or broadcast address, choose another interface with --listen, or omit --lan")]
+    Lan(SocketAddrV4, std::io::Error),
+    /// The configuration cannot work.
+    #[error("{0}")]
+    Config(String),
+    /// The bootstrap node does not start.
+    #[error(transparent)]
+    Bootstrap(#[from] gossip_cdn_bootstrap::StartError),
+    /// The operating system refuses something that every node needs.
+    #[error("cannot start: {0}")]
+    System(#[from] std::io::Error),
+}
+
+impl StartError {
+    /// Whether the same start may succeed later without a change by the operator: when the disk has room, or the
+    /// network is up.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Self::Listen(error) => error.kind() == ErrorKind::AddrNotAvailable,
+            Self::Store(error) => matches!(error, OpenError::Io { source, .. } if source.kind() == ErrorKind::StorageFull),
+            Self::Lan(_, error) => error.kind() != ErrorKind::Unsupported,
+            Self::System(_) => true,
+            Self::Bootstrap(fault) => fault.may_pass(),
+            Self::Ports(_) | Self::Unreadable(_) | Self::Config(_) => false,
+        }
+    }
+}
+
+/// Why a running node ended by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// It did not start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// Its driver or the store's writer ended. After a restart the node continues from what is on disk.
+    #[error("{0}; the node has stopped, but no acknowledged write is lost: repair the disk and start the node again")]
+    Store(#[from] StoreError),
+    /// The bootstrap node's server ended.
+    #[error("the bootstrap node's server has failed; start it again")]
+    Bootstrap,
+}
