@@ -55,7 +55,9 @@ class Events(WithBucket):
         subscribe = lambda **more: self.receiver.subscribe(self.s3, self.bucket, **more)
         self.refused("InvalidArgument", subscribe, QueueArn="arn:minio:sqs::unknown:webhook")
         self.refused("InvalidArgument", subscribe, QueueArn=f"arn:minio:sqs::{self.bucket}:kafka")
-        self.refused("InvalidArgument", subscribe, events=["s3:ObjectAccessed:*"])
+        for event in ["s3:ObjectAccessed:*", *self.s3.meta.service_model.shape_for("Event").enum]:
+            if event.split(":")[1] not in ("ObjectCreated", "ObjectRemoved", "LifecycleExpiration", "ObjectTagging", "ObjectAcl"):
+                self.refused("InvalidArgument", subscribe, events=[event])
         headers = {"authorization": "Bearer " + ":".join(self.a.issue("admin:*")), "content-type": "application/json"}
         self.assertEqual(send("PUT", f"{self.a.url}/-/webhooks/mine", '{"url": "http://127.0.0.1/"}', headers).status, 403)
         self.a.ask("PATCH", f"/-/buckets/{self.bucket}?consistency=eventual")

@@ -31,8 +31,10 @@ def below(parent, names):
 # A value that asks for what the node does anyway counts as honoured.
 EVERYWHERE = """
     Bucket Key VersionId UploadId ExpectedBucketOwner RequestPayer=requester ContentMD5
-    ChecksumAlgorithm=CRC32,CRC32C,CRC64NVME,SHA1,SHA256 """
-CHECKSUMS = " ChecksumCRC32 ChecksumCRC32C ChecksumCRC64NVME ChecksumSHA1 ChecksumSHA256 "
+    ChecksumAlgorithm=CRC32,CRC32C,CRC64NVME,MD5,SHA1,SHA256,SHA512,XXHASH3,XXHASH64,XXHASH128 """
+CHECKSUMS = """
+    ChecksumCRC32 ChecksumCRC32C ChecksumCRC64NVME ChecksumMD5 ChecksumSHA1 ChecksumSHA256 ChecksumSHA512 ChecksumXXHASH3
+    ChecksumXXHASH64 ChecksumXXHASH128 """
 CHECKSUM_TYPE = " ChecksumType=COMPOSITE,FULL_OBJECT "
 BYPASS = " BypassGovernanceRetention=True,False "
 OBJECT_ACL = " ACL=private,public-read,bucket-owner-read,bucket-owner-full-control "
@@ -64,7 +66,7 @@ WITHOUT_OWN_PARAMETERS = """
     GetBucketPolicy DeleteBucketPolicy GetBucketPolicyStatus GetBucketCors DeleteBucketCors GetBucketEncryption
     DeleteBucketEncryption GetBucketLifecycle GetBucketLifecycleConfiguration DeleteBucketLifecycle GetBucketTagging
     DeleteBucketTagging GetObjectTagging DeleteObjectTagging GetBucketVersioning GetObjectLockConfiguration
-    GetObjectRetention GetObjectLegalHold AbortMultipartUpload"""
+    GetObjectRetention GetObjectLegalHold AbortMultipartUpload GetBucketNotification GetBucketNotificationConfiguration"""
 HONOURED = dict.fromkeys(WITHOUT_OWN_PARAMETERS.split(), "") | {
     "ListBuckets": "Prefix MaxBuckets ContinuationToken",
     "CreateBucket": """
@@ -84,6 +86,9 @@ HONOURED = dict.fromkeys(WITHOUT_OWN_PARAMETERS.split(), "") | {
     "PutBucketLifecycle": RULES,
     "PutBucketLifecycleConfiguration":
         RULES + FILTER + "TransitionDefaultMinimumObjectSize=varies_by_storage_class,all_storage_classes_128K",
+    "PutBucketNotification": below("NotificationConfiguration.QueueConfiguration", "Id Queue Event Events"),
+    "PutBucketNotificationConfiguration": "SkipDestinationValidation=True,False" + below("NotificationConfiguration.QueueConfigurations", """
+        Id QueueArn Events Filter.Key.FilterRules.Name=prefix,suffix Filter.Key.FilterRules.Value"""),
     "PutBucketTagging": TAGS,
     "PutObjectTagging": TAGS,
     "PutBucketVersioning": below("VersioningConfiguration", "Status=Enabled,Suspended MFADelete=Disabled"),
@@ -115,6 +120,8 @@ HONOURED = dict.fromkeys(WITHOUT_OWN_PARAMETERS.split(), "") | {
 }
 # Every name of a region stands for the network, so the values of this enumeration do not matter.
 REGIONS = "BucketLocationConstraint"
+# test_events.py tries the values of this one.
+EVENTS = "Event"
 # The members that a structure needs although the model does not say so.
 ALSO_NEEDED = {
     "AccessControlPolicy": ["Grants"],
@@ -182,7 +189,7 @@ class Walk(unittest.TestCase):
                 yield label, [value]
         elif shape.type_name == "boolean":
             yield from [("=True", True), ("=False", False)]
-        elif shape.type_name == "string" and shape.enum and shape.name != REGIONS:
+        elif shape.type_name == "string" and shape.enum and shape.name not in (REGIONS, EVENTS):
             yield from [(f"={value}", value) for value in shape.enum]
         else:
             yield "", self.simplest(name, shape)

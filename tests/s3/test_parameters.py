@@ -15,8 +15,8 @@ BODY = b"abc"
 CRC32 = base64.b64encode(zlib.crc32(BODY).to_bytes(4, "big")).decode()
 SHA256 = base64.b64encode(hashlib.sha256(BODY).digest()).decode()
 WRONG = base64.b64encode(bytes(range(32))).decode()
-VERIFIED = ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"]
-UNSUPPORTED = ["sha512", "md5", "xxhash64", "xxhash3", "xxhash128", "future"]
+VERIFIED = "crc32 crc32c crc64nvme md5 sha1 sha256 sha512 xxhash3 xxhash64 xxhash128".split()
+UNSUPPORTED = ["future"]
 
 
 def outcome(answer):
