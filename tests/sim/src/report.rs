@@ -89,6 +89,7 @@ pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
     let life = match settings {
         Settings { scenario: Some(Scenario::Versions), .. } => World::swarm_versions,
         Settings { scenario: Some(Scenario::Conflicts), .. } => World::swarm_conflicts,
+        Settings { scenario: Some(Scenario::Imports), .. } => World::race_an_import,
         Settings { scenario: Some(Scenario::Clocks), .. } => World::swarm_clocks,
         Settings { scenario: Some(Scenario::Uploads), .. } => World::swarm_uploads,
         Settings { strong: true, .. } => World::swarm_strong,

@@ -4,13 +4,15 @@ use crate::faults::Cpu;
 use crate::network::Latency;
 use crate::plant::Plant;
 
-/// The scenarios with clients of their own. All but the last are in a bucket with versions and locks.
+/// The scenarios with clients of their own. All but the last have a bucket with versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
     /// Nodes crash, are cut off or fall behind.
     Versions,
     /// Clients write to both sides of a recovery.
     Conflicts,
+    /// An import and a client write the same keys.
+    Imports,
     /// One clock jumps by 400 days.
     Clocks,
     /// Clients upload files in parts, with the faults of strong buckets.

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Write, WriteError};
-use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::condition::{Cause, Change};
 use gossip_cdn_protocol::model::object::Tags;
@@ -19,7 +18,6 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use crate::client::{Bucket, KEYS};
-use crate::traps::three_voters;
 use crate::{ClientRequest, STRONG, World};
 
 fn edit(bucket: &Bucket, key: usize, action: Action) -> ClientRequest {
@@ -43,9 +41,12 @@ fn import(bucket: &Bucket, key: usize, ids: [ObjectVersionId; 2]) -> Vec<ClientR
 }
 
 impl World {
-    pub(crate) fn race_an_import(&mut self) {
+    /// Runs the races of one seed.
+    pub fn race_an_import(&mut self) {
         self.expect_derived_versions();
-        three_voters(self, Retention::default());
+        self.founds(0);
+        self.acquainted(3);
+        self.run_for(Duration::from_secs(5));
         let foreign = ["one", "two"].map(|id| id.parse().expect("any word is a version id"));
         for (bucket, versioning, ids) in [(&STRONG[0], None, [ObjectVersionId::Null; 2]), (&STRONG[1], Some(Versioning::Enabled), foreign)]
         {
