@@ -62,7 +62,7 @@ impl Offsite {
 fn only_the_private_key_opens_a_backup_and_another_node_does_not_replace_it() {
     let offsite = Offsite::new();
     let node = Node::locked();
-    node.put(&format!("/{MARK}/{MARK}"), MARK.as_bytes());
+    assert_eq!(node.ask_with(ROOT, "PUT", &format!("/{MARK}/{MARK}"), &[], Some(MARK.as_bytes())).status, 201);
     offsite.back_up_with(&[REMOTE_KEY[0], ("GOSSIP_CDN_KEY", ROOT)], &node, "key", &[]).expect(1);
     assert_eq!(offsite.objects(), []);
     offsite.back_up(&node, "key", &[]).expect(0);
