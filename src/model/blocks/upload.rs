@@ -171,7 +171,7 @@ impl BlobId {
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Whether it belongs to an upload, to a part, or to a [system record](crate::system).
+    /// Whether it belongs to an upload, to a part, or to a [system record](crate::owner::system).
     pub fn is_hidden(self) -> bool {
         self.owner().is_some() && self.0.as_bytes()[8] & HIDDEN == HIDDEN
     }
