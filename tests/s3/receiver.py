@@ -1,5 +1,6 @@
 """A receiver of bucket events. It checks their signatures with the library of Standard Webhooks."""
 
+import contextlib
 import http.server
 import threading
 from urllib.parse import unquote_plus
@@ -17,6 +18,11 @@ class Receiver:
 
         class Handler(http.server.BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
+
+            def handle(self):
+                # The tests kill nodes.
+                with contextlib.suppress(ConnectionError):
+                    super().handle()
 
             def do_POST(self):
                 body = self.rfile.read(int(self.headers["content-length"]))
