@@ -138,6 +138,8 @@ fn every_metric_in_the_alert_rules_and_the_dashboard_exists() {
     serde_json::from_str::<serde_json::Value>(dashboard).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let (node, mut text) = (node_in_use(folder.path()), String::new());
+    let webhook = br#"{"url": "http://127.0.0.1:9/"}"#;
+    assert_eq!(node.put_with("/-/webhooks/hook", &[("content-type", "application/json")], webhook).status, 200);
     eventually("the files are counted", || {
         text = node.get("/metrics").text();
         text.contains("gossip_cdn_files{")
