@@ -15,6 +15,7 @@ export function setPermissions(texts, kind) {
     const [, rights, bucket, prefix = ''] = text.match(/^([^:]*)(?::([^/]*)\/?(.*))?$/s);
     const names = rights.split(',');
     if (names.includes('get') && names.includes('list') && bucket) names.push('read');
+    if (names.includes('put')) names.push('create');
     return { rights: names, bucket, prefix: prefix.replace(/\*$/, '') };
   });
 }

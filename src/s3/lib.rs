@@ -185,7 +185,7 @@ operations! {
     tags::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput: Read on Bucket;
     tags::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput: Admin on Bucket;
     tags::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput: Admin on Bucket;
-    tags::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput: Read on Object;
+    tags::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput: GetTags on Object;
     tags::put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput: Write on Object;
     tags::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput: Write on Object;
     versions::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput: Read on PartOfBucket;

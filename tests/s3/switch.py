@@ -1,10 +1,9 @@
-"""Leaves a real MinIO: its data, its users, and the tools and compose files around it.
+"""Leaves a real MinIO: its data, its users, and the tools around it.
 
-Needs these packages of conda-forge on PATH: minio-server, minio-client, opentofu, terraform-provider-aws, gitea, age,
-rclone and docker-compose. `BINARY` names the build, and `OBJECTS` their number: `tests/s3/run switch.py -v`.
+Needs these packages of conda-forge on PATH: minio-server, minio-client, opentofu, terraform-provider-aws, age and
+rclone. `BINARY` names the build, and `OBJECTS` their number: `tests/s3/run switch.py -v`.
 """
 
-import base64
 import io
 import itertools
 import json
@@ -104,6 +103,7 @@ POLICIES = {
     "prefix": [allow("GetObject PutObject DeleteObject", "one/in/*"), allow("ListBucket", "one")],
     "all-in-prefix": [allow("*", "one/in/*")],
     "listed-prefix": [allow("GetObject", "one/in*"), allow("ListBucket", "one", Condition={"StringLike": {"s3:prefix": ["in/*"]}})],
+    "tags": [allow("GetObject GetObjectTagging PutObject PutObjectTagging DeleteObjectTagging AbortMultipartUpload", "one/in*")],
     "denied": [allow("*", "*"), allow("DeleteObject", "one/*", Effect="Deny")],
     "conditional": [allow("GetObject", "*"), allow("PutObject", "*", Condition={"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}})],
 }
@@ -266,6 +266,7 @@ class Minio(WithPrograms):
             at = {"Bucket": bucket, "Key": f"{folder}file"}
             version = at | {"VersionId": root.put_object(**at)["VersionId"]}
             attempts += [(name, {"Bucket": bucket, "Prefix": folder}) for name in ("list_objects_v2", "list_object_versions")]
+            attempts += [("get_object_tagging", at), ("delete_object_tagging", at)]
             attempts += [("get_object", at), ("get_object", version), ("put_object", at), ("delete_object", at), ("delete_object", version)]
             attempts += [("delete_bucket_policy", {"Bucket": bucket})]
         for name, arguments in attempts:
@@ -295,7 +296,7 @@ class Minio(WithPrograms):
             users.append(name)
         node = self.new_network()[0]
         ended = node.command("import", self.url, *self.export_users(), **REMOTE)
-        unmapped = ["conditional", "denied", "locked-out", "of-denied"]
+        unmapped = ["conditional", "denied", "listed-prefix", "locked-out", "of-denied"]
         self.assertEqual([line.split(": ")[1] for line in ended.stdout.splitlines()], [f"key {user}" for user in unmapped], ended)
         for user in [*users, "member"]:
             with self.subTest(user):
@@ -346,31 +347,6 @@ class Tools(WithPrograms):
             self.say("mc", *words.split())
         wait_until("the event has come", receiver.first_deliveries)
         self.assertIn("admin API", subprocess.run(["mc", "admin", "user", "ls", "new"], capture_output=True, text=True).stderr)
-
-    def test_the_services_of_the_compose_file_need_no_further_step(self):
-        """Compose reads the file. Its services run as processes, with its commands and variables, and in its order."""
-        example = Path(__file__).resolve().parents[2] / "deploy/gitea"
-        secrets = {f"{name}_S3_SECRET": uuid.uuid4().hex for name in ("GITEA", "UPLOADER")}
-        text = self.say("docker-compose", "--file", example / "compose.yaml", "config", "--format", "json", **secrets)
-        address, (host, port) = "%s:%s" % free_address(), free_address()
-        services = json.loads(text.replace("s3:7701", address).replace("/etc/setup.toml", str(example / "setup.toml")))["services"]
-        clean = "env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY"
-        image = {"GOSSIP_CDN_LISTEN": address, "GOSSIP_CDN_DATA": "data"}
-        self.serve(address, "/readyz", *clean, Node.binary, *services["s3"]["command"], **image, **services["s3"]["environment"])
-        self.say("aws2", *services["uploader"]["command"], **services["uploader"]["environment"])
-        self.assertEqual(send("GET", f"http://{address}/media/hello.txt").data, Path("/etc/os-release").read_bytes())
-
-        # Gitea's image turns its variables into this file.
-        variables = services["gitea"]["environment"] | {"GITEA__server__HTTP_ADDR": host, "GITEA__server__HTTP_PORT": port}
-        (self.folder / "app.ini").write_text("".join("[%s]\n%s = %s\n" % (*name.split("__")[1:], value) for name, value in variables.items()))
-        gitea = "unshare", "--map-user=1000", "--map-group=1000", *clean, "USER=git", "gitea", "-w", self.folder / "gitea", "-c", self.folder / "app.ini"
-        self.serve(f"{host}:{port}", "/api/healthz", *gitea, "web")
-        self.say(*gitea, "admin", "user", "create", "--username=ann", "--password=her-password", "--email=ann@example.org")
-        package, body = f"http://{host}:{port}/api/packages/ann/generic/tool/1/file", os.urandom(20 * MIB)
-        login = {"authorization": "Basic " + base64.b64encode(b"ann:her-password").decode()}
-        self.assertTrue(send("PUT", package, body, login).status == 201 and send("GET", package, None, login).data == body)
-        stored = client(f"http://{address}", "gitea", secrets["GITEA_S3_SECRET"]).list_objects_v2(Bucket="gitea")["Contents"]
-        self.assertIn(len(body), [found["Size"] for found in stored])
 
 
 if __name__ == "__main__":

@@ -1,26 +1,29 @@
 //! Maps MinIO's IAM policies to the permissions of a key. They never allow more than the policies do.
 //!
-//! 1. What may take a right away makes the whole policy unusable: a `Deny`, a condition, or an unknown element. The one
-//!    exception is a condition on `s3:prefix`, which a permission can say exactly.
+//! 1. What may take a right away makes the whole policy unusable: a `Deny`, a condition, or an unknown element.
 //! 2. What only adds a right that no permission can say is left out, and named.
 //!
 //! `tests/s3/switch.py` compares the result with what MinIO itself allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_model::bucket::policy::{each, listed_prefixes, matches_any, prefix_of, texts};
+use gossip_cdn_model::bucket::policy::{each, matches_any, prefix_of, texts};
 use gossip_cdn_model::grant::scope::Permission;
 use serde_json::Value;
 
 /// The rights on objects, each with the actions that it needs.
-const ON_OBJECTS: [(&str, &[&str]); 5] = [
+const ON_OBJECTS: [(&str, &[&str]); 7] = [
     ("get", &["s3:GetObject"]),
-    ("write", &["s3:PutObject"]),
+    ("get-tags", &["s3:GetObjectTagging"]),
+    ("put", &["s3:PutObject"]),
+    ("write", &["s3:PutObject", "s3:PutObjectTagging", "s3:DeleteObjectTagging", "s3:AbortMultipartUpload"]),
     ("delete", &["s3:DeleteObject"]),
     // Unlike Amazon S3, MinIO does not ask for s3:DeleteObjectVersion.
     ("destroy", &["s3:DeleteObject"]),
     ("lock", &["s3:PutObjectRetention", "s3:PutObjectLegalHold"]),
 ];
+/// The actions that `put` has, for a key's own uploads.
+const OF_UPLOADS: [&str; 2] = ["s3:PutObject", "s3:AbortMultipartUpload"];
 const LIST: &str = "list";
 /// These two are on a whole bucket.
 const MAKE_BUCKET: &str = "create";
@@ -88,22 +91,22 @@ impl Rights {
                 return Err(format!("has the element {name}"));
             } else if statement["Effect"] != "Allow" {
                 return Err("has a Deny".to_owned());
+            } else if statement.get("Condition").is_some() {
+                return Err("has a condition".to_owned());
             }
-            let listed = statement.get("Condition").map(|condition| listed_prefixes(condition).ok_or("has a condition")).transpose()?;
             let actions = texts(&statement["Action"])?;
             let is_mapped =
                 |action: &&str| action.strip_prefix("s3:").is_some_and(|name| name == "*" || MAPPED.split(' ').any(|known| known == name));
             self.unmapped
                 .extend(actions.iter().filter(|action| !is_mapped(action)).map(|action| format!("MinIO's action {action}, or part of it")));
             for resource in statement.get("Resource").map_or(Ok(vec![]), texts)? {
-                self.allow(&actions, resource.strip_prefix("arn:aws:s3:::").unwrap_or(resource), listed.as_deref());
+                self.allow(&actions, resource.strip_prefix("arn:aws:s3:::").unwrap_or(resource));
             }
         }
         Ok(())
     }
 
-    /// `listed` has the patterns of a condition on `s3:prefix`, which only a listing meets.
-    fn allow(&mut self, actions: &[&str], resource: &str, listed: Option<&[&str]>) {
+    fn allow(&mut self, actions: &[&str], resource: &str) {
         let has = |action: &&str| matches_any(actions, action);
         let (bucket, keys) = match resource.split_once('/') {
             Some((bucket, keys)) => (bucket, Some(keys)),
@@ -112,12 +115,7 @@ impl Rights {
         // Unlike Amazon S3, MinIO lets `BUCKET/*` match the bucket itself.
         let is_whole = keys.is_none_or(|keys| keys == "*");
         if is_whole && has(&"s3:ListBucket") {
-            for prefixes in listed.unwrap_or(&["*"]) {
-                self.grant(LIST, bucket, prefixes);
-            }
-        }
-        if listed.is_some() {
-            return;
+            self.grant(LIST, bucket, "*");
         }
         if is_whole && has(&"s3:CreateBucket") {
             self.grant(MAKE_BUCKET, bucket, "*");
@@ -126,8 +124,12 @@ impl Rights {
         if is_whole && actions.iter().any(|action| ["*", "s3:*"].contains(action)) {
             self.grant(ADMIN, bucket, keys);
         }
-        for (right, _) in ON_OBJECTS.iter().filter(|(_, needed)| needed.iter().all(has)) {
-            self.grant(right, bucket, keys);
+        for (right, needed) in ON_OBJECTS {
+            if needed.iter().all(has) {
+                self.grant(right, bucket, keys);
+            } else if let Some(action) = needed.iter().find(|action| has(action) && !OF_UPLOADS.contains(action)) {
+                self.unmapped.insert(format!("{action}, because the right {right} needs all of {}", needed.join(", ")));
+            }
         }
     }
 
@@ -151,7 +153,7 @@ impl Rights {
         for grant in &self.grants {
             let is_covered = |wanted: &Grant| self.grants.iter().any(|other| other != grant && other.covers(wanted));
             // The right to create a bucket is also that to upload into it.
-            let is_too_wide = grant.right == MAKE_BUCKET && !is_covered(&Grant { right: "write", ..grant.clone() });
+            let is_too_wide = grant.right == MAKE_BUCKET && !is_covered(&Grant { right: "put", ..grant.clone() });
             if !is_covered(grant) && !is_too_wide {
                 by_place.entry(grant.place()).or_default().push(grant.right);
             }
@@ -178,6 +180,8 @@ mod tests {
         for (action, resource, expected) in [
             ("s3:*", "*", "admin:*"),
             ("s3:*", "shop", "list:shop/*"),
+            ("s3:PutObject", "shop/*", "put:shop/*"),
+            ("s3:PutObjectTagging", "shop/*", ""),
             ("s3:GetObject", "home/${aws:username}/*", "get:home/ann/*"),
             ("s3:GetObject", "home/${jwt:sub}/*", ""),
             ("s3:GetObject", "shop/*.jpg", ""),

@@ -112,7 +112,7 @@ pub fn texts(value: &Value) -> Result<Vec<&str>, String> {
 }
 
 /// The patterns in a condition on `s3:prefix`; `None` for any other condition.
-pub fn listed_prefixes(condition: &Value) -> Option<Vec<&str>> {
+fn listed_prefixes(condition: &Value) -> Option<Vec<&str>> {
     let (operator, test) = only_member(condition)?;
     let (_, patterns) = only_member(test).filter(|(name, _)| *name == "s3:prefix")?;
     let patterns = texts(patterns).ok()?;

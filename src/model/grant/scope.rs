@@ -28,9 +28,9 @@ pub const MAX_SCOPE: usize = 512;
 /// A kind of action that a key may be allowed to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
-    /// Download, list and share. Includes [`Self::Get`], [`Self::List`] and [`Self::Metrics`].
+    /// Download, list and share. Includes [`Self::Get`], [`Self::GetTags`], [`Self::List`] and [`Self::Metrics`].
     Read,
-    /// Upload and replace. Includes [`Self::Create`].
+    /// Upload, replace, change tags and ACLs, and continue or abort the uploads of others. Includes [`Self::Put`].
     Write,
     /// Upload, but not replace.
     Create,
@@ -48,6 +48,10 @@ pub enum Right {
     Get,
     /// List the keys and the versions of objects.
     List,
+    /// Upload and replace. Includes [`Self::Create`].
+    Put,
+    /// Read the tags of an object.
+    GetTags,
 }
 
 /// One or more rights, and the place where they apply.
@@ -75,8 +79,20 @@ pub struct KeyScope(Vec<Permission>);
 
 impl Right {
     /// Every right.
-    pub const ALL: [Self; 10] =
-        [Self::Read, Self::Write, Self::Create, Self::Delete, Self::Metrics, Self::Admin, Self::Destroy, Self::Lock, Self::Get, Self::List];
+    pub const ALL: [Self; 12] = [
+        Self::Read,
+        Self::Write,
+        Self::Create,
+        Self::Delete,
+        Self::Metrics,
+        Self::Admin,
+        Self::Destroy,
+        Self::Lock,
+        Self::Get,
+        Self::List,
+        Self::Put,
+        Self::GetTags,
+    ];
 
     /// The right's name in JSON and on the command line.
     pub fn name(self) -> &'static str {
@@ -91,12 +107,14 @@ impl Right {
             Self::Lock => "lock",
             Self::Get => "get",
             Self::List => "list",
+            Self::Put => "put",
+            Self::GetTags => "get-tags",
         }
     }
 
     /// Whether it is a kind of reading, which a link or a public bucket may allow too.
     pub fn is_reading(self) -> bool {
-        matches!(self, Self::Read | Self::Get | Self::List)
+        matches!(self, Self::Read | Self::Get | Self::GetTags | Self::List)
     }
 
     fn bit(self) -> u16 {
@@ -136,11 +154,13 @@ impl Place {
 impl Permission {
     fn includes(&self, right: Right) -> bool {
         let wider = match right {
-            Right::Create => Right::Write,
-            Right::Metrics | Right::Get | Right::List => Right::Read,
-            Right::Read | Right::Write | Right::Delete | Right::Admin | Right::Destroy | Right::Lock => right,
+            Right::Create => Some(Right::Put),
+            Right::Put => Some(Right::Write),
+            Right::Metrics | Right::Get | Right::GetTags | Right::List => Some(Right::Read),
+            Right::Read | Right::Write | Right::Delete | Right::Destroy | Right::Lock => Some(Right::Admin),
+            Right::Admin => None,
         };
-        self.rights & (right.bit() | wider.bit() | Right::Admin.bit()) != 0
+        self.rights & right.bit() != 0 || wider.is_some_and(|wider| self.includes(wider))
     }
 }
 
@@ -214,9 +234,9 @@ impl FromStr for Permission {
         let (names, place) = text.split_once(':').map_or((text, None), |(names, place)| (names, Some(place)));
         let rights = names.split(',').try_fold(0, |rights, name| {
             let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
-            right
-                .map(|right| rights | right.bit())
-                .ok_or_else(|| NameError::new(name, "a right: read, get, list, write, create, delete, destroy, lock, metrics or admin"))
+            right.map(|right| rights | right.bit()).ok_or_else(|| {
+                NameError::new(name, "a right: read, get, get-tags, list, write, put, create, delete, destroy, lock, metrics or admin")
+            })
         })?;
         let Some(place) = place else { return Ok(Self { rights, within: None }) };
         let (bucket, keys) = place.split_once('/').unwrap_or((place, ""));
@@ -254,9 +274,10 @@ mod tests {
         };
         assert_eq!(
             ["read", "write", "create", "delete", "metrics"].map(allowed),
-            ["read,metrics,get,list", "write,create", "create", "delete", "metrics"]
+            ["read,metrics,get,list,get-tags", "write,create,put", "create", "delete", "metrics"]
         );
-        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy,lock,get,list");
+        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy,lock,get,list,put,get-tags");
+        assert_eq!(["get", "put"].map(allowed), ["get", "create,put"]);
         assert_eq!(allowed("admin:photos"), "");
     }
 

@@ -264,10 +264,10 @@ impl Blobs {
     }
 }
 
-/// Whether the author has the write right for this payload, and not only the create right.
+/// Whether the author may replace a version by this payload, and not only create one.
 fn may_replace(author: &Principal, new: &Payload) -> bool {
     author.issued_key().is_none_or(|key| match new.object() {
-        Some(object) => key.scope.allows(Right::Write, &object.bucket, &object.key),
-        None => key.scope.allows_everywhere(Right::Write),
+        Some(object) => key.scope.allows(Right::Put, &object.bucket, &object.key),
+        None => key.scope.allows_everywhere(Right::Put),
     })
 }
