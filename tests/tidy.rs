@@ -14,6 +14,7 @@ const CRATES: &[&[&str]] = &[
     &["setup"],
     &["sites"],
     &["cache", "client"],
+    &["dns"],
     &["service"],
     &["blocks"],
     &["runtime"],

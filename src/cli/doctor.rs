@@ -7,6 +7,7 @@
 mod clocks;
 mod consensus;
 mod data;
+mod dns;
 mod members;
 mod origins;
 mod reachability;
@@ -157,6 +158,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     findings.extend(webhooks::check(client).await);
     findings.extend(unfinished_imports(client).await);
     findings.extend(origins::check(&status.cache));
+    findings.extend(dns::check(client).await);
     findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
     findings.extend([exposed, plain_keys, certificate, failed_jobs].into_iter().filter_map(|check| check(&status)));
     findings
@@ -197,8 +199,8 @@ fn as_text(findings: &[Finding]) -> String {
     let mut rows = Vec::new();
     for finding in findings {
         rows.push(vec![finding.verdict.name().into(), finding.check.into(), finding.detail.clone()]);
-        if let Some(remedy) = &finding.remedy {
-            rows.push(vec![String::new(), String::new(), format!("-> {remedy}")]);
+        for (at, line) in finding.remedy.iter().flat_map(|remedy| remedy.lines()).enumerate() {
+            rows.push(vec![String::new(), String::new(), format!("{} {line}", if at == 0 { "->" } else { "  " })]);
         }
     }
     table(&rows)

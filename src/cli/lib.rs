@@ -160,6 +160,9 @@ pub enum ClientCommand {
     /// Put the nodes in front of a web server, set the rules of a site, and list its releases
     #[command(subcommand, after_help = "Example: gossip-cdn site create shop --domain shop.example.org --origin http://10.0.0.5:8080")]
     Site(site::SiteCommand),
+    /// Let the nodes be the name servers of a domain, and send visitors to a near and healthy one
+    #[command(subcommand, after_help = "Example: gossip-cdn dns set cdn.example.org --ns ns1.example.org,ns2.example.org")]
+    Dns(site::dns::DnsCommand),
     /// Show the versions of a blob, and the nodes that store it
     #[command(subcommand, after_help = "Example: gossip-cdn blob holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Blob(BlobCommand),
@@ -268,6 +271,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
         ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
         ClientCommand::Site(command) => site::run(&screen, command).await,
+        ClientCommand::Dns(command) => site::dns::run(&screen, command).await,
         ClientCommand::Purge(arguments) => purge::run(&screen, arguments).await,
         ClientCommand::Blob(BlobCommand::Versions(arguments)) => list::versions(&screen, arguments).await,
         ClientCommand::Blob(BlobCommand::Holders(arguments)) => list::holders(&screen, arguments).await,

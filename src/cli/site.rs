@@ -1,5 +1,6 @@
 //! The `site` command: creates, shows, changes, explains and removes sites (proposal 0059).
 
+pub(crate) mod dns;
 pub(crate) mod purge;
 pub(crate) mod releases;
 

@@ -17,7 +17,7 @@ pub use self::reference::{reference, write_manual};
 const HEADINGS: [(&str, &[&str]); 7] = [
     ("Servers", &["demo", "node", "bootstrap"]),
     ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
-    ("Web sites and caches", &["publish", "site", "purge"]),
+    ("Web sites and caches", &["publish", "site", "purge", "dns"]),
     ("Access", &["login", "logout", "key", "secret", "invite"]),
     ("Setup", &["import", "apply", "export", "webhook"]),
     ("Operation", &["doctor", "status", "ready", "member", "disk", "data", "backup", "restore"]),

@@ -1,5 +1,6 @@
 //! Obtains and renews the node's TLS certificates for clients, using ACME (RFC 8555) with the TLS-ALPN-01 challenge
-//! (RFC 8737) on the node's own port. Each name has its own, which the nodes of an owner share (`sharing`).
+//! (RFC 8737) on the node's own port, or with DNS-01 if that leads to the owner's name servers. Each name has its own,
+//! which the nodes of an owner share (`sharing`).
 //!
 //! 1. The node starts and runs without waiting for the certificate authority. Plain HTTP clients and other nodes need
 //!    no certificate.
@@ -10,6 +11,7 @@
 //!    a pause, the node still takes a certificate that another node has obtained.
 //! 5. After an expulsion, and under a new network secret, every certificate is due at once, and gets a new key.
 //! 6. A preview gets a certificate only while few were issued lately, so that the authority's limit remains for sites.
+//!    It needs none once its wildcard has one, which only DNS-01 can prove.
 
 mod calls;
 mod certificates;
@@ -24,6 +26,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use gossip_cdn_dns::{Dns, has_challenges_delegated};
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
@@ -33,7 +36,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::certificates::Certificates;
-use self::certificates::{Answer, Question};
+use self::certificates::{Answer, Question, is_wildcard};
 use self::issued::{Generation, Issued};
 
 /// The directory of Let's Encrypt.
@@ -79,8 +82,10 @@ enum AcmeError {
          reach this node without a TLS-terminating proxy"
     )]
     Unconfirmed(String),
-    #[error("the certificate authority does not offer the TLS-ALPN-01 challenge; choose another one with --acme-directory")]
-    NoChallenge,
+    #[error("the certificate authority could not validate the host name by DNS ({0}); `gossip-cdn doctor` checks the name servers")]
+    UnconfirmedByDns(String),
+    #[error("the certificate authority does not offer the challenge {0:?}; choose another one with --acme-directory")]
+    NoChallenge(ChallengeType),
     #[error("{path}: {1}; check the disk, and remove the file if it is damaged", path = .0.display())]
     File(PathBuf, io::Error),
     #[error("cannot create or load a TLS certificate: {0}")]
@@ -91,7 +96,7 @@ enum AcmeError {
 
 /// Keeps the certificates of all names valid. `names` tells those besides the node's own, which may change. It runs for
 /// ever, on a thread with a local task set: an arbiter.
-pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, names: impl Fn() -> Vec<String>) {
+pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, dns: Arc<Dns>, names: impl Fn() -> Vec<String>) {
     let (service, account, mut running) = (Rc::new(service), Rc::default(), BTreeMap::<String, JoinHandle<()>>::new());
     let mut generation = Generation::default();
     loop {
@@ -99,14 +104,17 @@ pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, names
         if let Ok((owner_key, expulsions)) = service.key_generation().await {
             let has_changed = std::mem::replace(&mut generation, Generation { owner_key, expulsions }) != generation;
             certificates.set_names(names());
-            let names = certificates.names();
+            let mut names = certificates.names();
+            if names.iter().any(|name| is_wildcard(name)) && service.owner_settings().is_ok_and(|settings| settings.domains.is_empty()) {
+                names.retain(|name| !is_wildcard(name));
+            }
             for (name, task) in running.extract_if(.., |name, _| has_changed || !names.contains(name)) {
                 task.abort();
                 certificates.change(&name, |slot| slot.is_ordering = false);
             }
             for name in names {
                 let (certificates, service, account) = (Arc::clone(&certificates), Rc::clone(&service), Rc::clone(&account));
-                let renewer = Renewer { name: name.clone(), generation, certificates, service, account };
+                let renewer = Renewer { name: name.clone(), generation, certificates, service, dns: Arc::clone(&dns), account };
                 running.entry(name).or_insert_with(|| actix_rt::spawn(Box::pin(renewer.run())));
             }
         }
@@ -127,6 +135,7 @@ struct Renewer {
     generation: Generation,
     certificates: Arc<Certificates>,
     service: Rc<Service>,
+    dns: Arc<Dns>,
     /// Held while the node's account is looked up or made.
     account: Rc<Mutex<()>>,
 }
@@ -134,6 +143,7 @@ struct Renewer {
 impl Renewer {
     async fn run(self) {
         let (name, mut pause) = (self.name.as_str(), FIRST_PAUSE);
+        let mut has_dns_failed = false;
         if self.service.settings.is_locked {
             sleep(MEETING).await;
         }
@@ -145,8 +155,11 @@ impl Renewer {
             if !self.wait_for_turn().await {
                 continue;
             }
-            tracing::info!(name, directory = self.certificates.settings.directory, "requesting a certificate");
-            let renewed = self.renew().await;
+            // After a failure the two challenges take turns, because the authority may not see what this node sees.
+            let by_dns = is_wildcard(name) || !has_dns_failed && has_challenges_delegated(&self.service, name).await;
+            tracing::info!(name, by_dns, directory = self.certificates.settings.directory, "requesting a certificate");
+            let renewed = self.renew(by_dns).await;
+            has_dns_failed = by_dns && renewed.is_err();
             let valid_until = self.certificates.issued(name).map(|issued| rfc3339(issued.until));
             if let Err(fault) = renewed {
                 if matches!(&fault, AcmeError::Authority(instant_acme::Error::Api(problem)) if problem.status == Some(429)) {
@@ -163,8 +176,9 @@ impl Renewer {
 
     /// Returns true when this node is to order, and false when it has taken another node's certificate.
     async fn wait_for_turn(&self) -> bool {
-        let start = Instant::now();
+        let mut start = Instant::now();
         loop {
+            let is_provable = !is_wildcard(&self.name) || has_challenges_delegated(&self.service, &self.name).await;
             let answers = sharing::ask_all(&self.service, &self.question(None)).await;
             let theirs = answers.iter().filter_map(|(answer, _)| Issued::read(answer.pem.clone()?).ok());
             let newest = theirs.filter(|issued| issued.generation == self.generation).max_by_key(|issued| issued.until);
@@ -172,6 +186,11 @@ impl Renewer {
                 tracing::info!(name = self.name, valid_until = rfc3339(issued.until), "got a certificate from another node");
                 self.install(issued).await;
                 return false;
+            }
+            if !is_provable {
+                sleep(LONGEST_LOOK).await;
+                start = Instant::now();
+                continue;
             }
             let goes_first = |(answer, ranks_first): &(Answer, bool)| {
                 answer.is_ordering || *ranks_first && !answer.is_paused && start.elapsed() < TAKEOVER
@@ -186,7 +205,7 @@ impl Renewer {
     async fn must_leave_orders_to_sites(&self) -> bool {
         let is_preview = self.service.sites.find(|| Some(self.name.clone())).is_some_and(|name| name.preview.is_some());
         let folder = self.certificates.folder.clone();
-        is_preview && spawn_blocking(move || issued_lately(&folder) >= MAX_FOR_PREVIEWS).await.unwrap_or(true)
+        is_preview && !is_wildcard(&self.name) && spawn_blocking(move || issued_lately(&folder) >= MAX_FOR_PREVIEWS).await.unwrap_or(true)
     }
 
     fn question(&self, challenge: Option<Vec<u8>>) -> Question {
@@ -210,9 +229,9 @@ impl Renewer {
         }
     }
 
-    async fn renew(&self) -> Result<(), AcmeError> {
+    async fn renew(&self, by_dns: bool) -> Result<(), AcmeError> {
         self.certificates.change(&self.name, |slot| slot.is_ordering = true);
-        let pem = calls::with_client(|client| Box::pin(self.order(client))).await;
+        let pem = calls::with_client(|client| Box::pin(self.order(client, by_dns))).await;
         let renewed = match pem.and_then(|pem| Issued::read(pem).map_err(AcmeError::Unusable)) {
             Ok(issued) => {
                 self.install(issued).await;
@@ -225,10 +244,10 @@ impl Renewer {
     }
 
     /// Orders a certificate. Returns its key and its chain, as PEM.
-    async fn order(&self, client: Box<dyn HttpClient>) -> Result<String, AcmeError> {
+    async fn order(&self, client: Box<dyn HttpClient>, by_dns: bool) -> Result<String, AcmeError> {
         let names = [Identifier::Dns(self.name.clone())];
         let mut order = self.account(client).await?.new_order(&NewOrder::new(&names)).await?;
-        self.prove(&mut order).await?;
+        self.prove(&mut order, by_dns).await?;
         let key = order.finalize().await?;
         Ok(self.generation.label() + &key + &order.poll_certificate(&POLLING).await?)
     }
@@ -246,13 +265,20 @@ impl Renewer {
     }
 
     /// Shows the authority that the name leads to this node or another of its owner, unless it remembers that.
-    async fn prove(&self, order: &mut Order) -> Result<(), AcmeError> {
+    async fn prove(&self, order: &mut Order, by_dns: bool) -> Result<(), AcmeError> {
+        let kind = if by_dns { ChallengeType::Dns01 } else { ChallengeType::TlsAlpn01 };
+        let unconfirmed = if by_dns { AcmeError::UnconfirmedByDns } else { AcmeError::Unconfirmed };
+        let _published;
         let mut authorizations = order.authorizations();
         if let Some(mut asked) = authorizations.next().await.transpose()?.filter(|asked| asked.status == AuthorizationStatus::Pending) {
-            let mut challenge = asked.challenge(ChallengeType::TlsAlpn01).ok_or(AcmeError::NoChallenge)?;
-            let question = self.question(Some(challenge.key_authorization().digest().as_ref().to_vec()));
-            self.certificates.answer(&question);
-            sharing::ask_all(&self.service, &question).await;
+            let mut challenge = asked.challenge(kind.clone()).ok_or(AcmeError::NoChallenge(kind))?;
+            if by_dns {
+                _published = self.dns.publish(&self.service, challenge.key_authorization().dns_value()).await;
+            } else {
+                let question = self.question(Some(challenge.key_authorization().digest().as_ref().to_vec()));
+                self.certificates.answer(&question);
+                sharing::ask_all(&self.service, &question).await;
+            }
             challenge.set_ready().await?;
         }
         let polled = order.poll_ready(&POLLING).await;
@@ -263,9 +289,9 @@ impl Renewer {
         if let Some(mut asked) = order.authorizations().next().await.transpose()?
             && let Some(problem) = asked.refresh().await?.challenges.iter().find_map(|challenge| challenge.error.as_ref())
         {
-            return Err(AcmeError::Unconfirmed(problem.to_string()));
+            return Err(unconfirmed(problem.to_string()));
         }
-        Err(AcmeError::Unconfirmed(polled.map_or_else(|error| error.to_string(), |_| "no reason given".to_owned())))
+        Err(unconfirmed(polled.map_or_else(|error| error.to_string(), |_| "no reason given".to_owned())))
     }
 }
 

@@ -8,6 +8,7 @@
 
 mod demo;
 mod disks;
+mod dns;
 mod flags;
 mod hosts;
 mod join;
@@ -27,6 +28,7 @@ use clap::Args;
 pub use demo::DemoConfig;
 pub use flags::NodeArgs;
 use flags::read_file;
+use gossip_cdn_dns::DnsConfig;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::model::admission::Invitation;
@@ -131,6 +133,8 @@ pub struct NodeConfig {
     pub hsts: Option<Duration>,
     /// Where to listen for plain HTTP, only to redirect it to HTTPS.
     pub redirect_from: Option<SocketAddr>,
+    /// Its name server, and where visitors reach it.
+    pub dns: DnsConfig,
     /// The cluster.
     pub cluster: String,
     /// The group or broadcast address of heartbeats on the local network; none are exchanged if `None`.
@@ -215,6 +219,7 @@ impl NodeConfig {
         let secrets = secret::find(&flags.secret_variables, &file)?;
         let warnings = warnings(&flags, &by_hand, &file, key.is_some());
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
+        let dns = dns::read(&flags, &file)?;
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
@@ -256,6 +261,7 @@ impl NodeConfig {
             )?,
             hsts: flags.hsts.or(file.hsts).map(|span| span.0),
             redirect_from: flags.redirect_from.or(file.redirect_from),
+            dns,
             cluster: cluster.unwrap_or_else(|| CLUSTER.into()),
             lan,
             found: flags.found || file.found || closed,

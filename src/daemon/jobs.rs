@@ -24,6 +24,11 @@ impl Jobs {
         Self { arbiter, states: JobStates::default() }
     }
 
+    /// Jobs on another thread, whose states appear with these.
+    pub(crate) fn on(&self, arbiter: ArbiterHandle) -> Self {
+        Self { arbiter, states: self.states.clone() }
+    }
+
     /// Starts a job. `make` runs on the thread of the jobs, so the future need not be `Send`.
     pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&self, name: &'static str, make: impl FnOnce() -> F + Send + 'static) {
         // With the boxes, the runtime's code for a task is compiled once, and not once for each job.

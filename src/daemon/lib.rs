@@ -2,7 +2,7 @@
 //!
 //! Besides the HTTP workers, a node starts three threads: the store's writer, the driver (the event loop of the
 //! protocol core), and one for the background jobs, such as transfers from peers. The writer starts another thread for
-//! each checkpoint, and the log has a thread of its own.
+//! each checkpoint, and the log and the name server each have a thread of their own.
 //!
 //! After a signal, a node first waits for its load balancers, its requests and its copies ([`Shutdown`]). It then stops
 //! in these steps. Requests that are waiting for other nodes, for example for more copies, get their response; ordered
@@ -41,6 +41,7 @@ use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
 use futures_util::future::join_all;
 use gossip_cdn_cache::{Cache, Worker};
+use gossip_cdn_dns::{Dns, NameServer};
 use gossip_cdn_http as http;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::clock::{self, Clock};
@@ -102,13 +103,20 @@ pub struct RunningNode {
     driver: Handle,
     ended: oneshot::Receiver<()>,
     tasks: TaskTracker,
-    arbiters: [Arbiter; 2],
+    arbiters: Vec<Arbiter>,
     store: Store,
     writer: RunningWriter,
     /// Its data folder.
     dir: PathBuf,
     /// The id of an older network with the same secret, once the node has met one.
     older_network: watch::Sender<Option<NetworkId>>,
+}
+
+/// The parts of a node that face visitors, which the HTTP workers and the jobs share.
+#[derive(Clone)]
+struct Edge {
+    cache: Arc<Cache>,
+    dns: Arc<Dns>,
 }
 
 /// The store's writer on its thread.
@@ -273,12 +281,19 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     let port = listener.local_addr()?.port();
     let redirector = config.redirect_from.map(|address| https::redirect_from(address, port)).transpose();
     let redirector = redirector.map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
+    let dns = Dns::new(config.dns.clone());
+    let name_server = NameServer::open(&dns).map_err(StartError::Config)?;
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")));
     let restored = Marker::at_start(&dir)?;
     let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir, announcer)).await?;
     let address = listener.local_addr()?;
     let credentials = store.identity().node_credentials;
     let mut settings = config.http_settings(&advertised, credentials.is_some(), admin_key(&dir, &store.identity()));
+    if settings.is_exposed && name_server.is_some() {
+        return Err(StartError::Config(
+            "--dns: anybody could join this open network and get its visitors; give the node a root key".into(),
+        ));
+    }
     log_access(&config, &settings);
     let health = Health::default();
     let writer = spawn_writer(move || writer.run(), health.vital())?;
@@ -287,7 +302,7 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     spawn_blocking(move || importing.import_set_aside()).await.map_err(std::io::Error::other)?.map_err(StartError::Unreadable)?;
     let (handle, inbox) = driver::channel(store.clone());
     let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone(), handle.routes().clone());
-    let arbiters = [Arbiter::new(), Arbiter::new()];
+    let mut arbiters = vec![Arbiter::new(), Arbiter::new()];
     let jobs = Jobs::new(arbiters[0].handle());
     remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
     jobs.spawn("transfers", move || transfer_worker.run());
@@ -302,14 +317,15 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
     let tasks = TaskTracker::new();
     let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
-    let cache = open_cache(&config, &dir, &store).await?;
+    let edge = Edge { cache: open_cache(&config, &dir, &store).await?, dns };
     let older_network = watch::Sender::new(None);
     spawn_seeds(&jobs, &config, &store, &handle, &older_network);
-    let stores = (&store, scrub, jobs.states.clone(), Arc::clone(&cache), older_network.clone());
+    let stores = (&store, scrub, jobs.states.clone(), edge.clone(), older_network.clone());
     let (server, streams, service, sites) =
         serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
     let shutdown = service().shutdown;
-    spawn_service_jobs(&jobs, &service, &cache, sites, renewed);
+    spawn_service_jobs(&jobs, &service, &edge, sites, renewed);
+    arbiters.extend(name_server.map(|server| spawn_name_server(&jobs, service.clone(), edge.dns, server, address)));
     if let Some(wanted) = config.setup.clone() {
         jobs.spawn("setup", move || setup::run(service(), wanted));
     }
@@ -387,7 +403,7 @@ fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeCo
 fn spawn_service_jobs(
     jobs: &Jobs,
     service: &(impl Fn() -> Service + Clone + Send + 'static),
-    cache: &Arc<Cache>,
+    edge: &Edge,
     sites: Arc<Sites>,
     certificates: Option<Arc<Certificates>>,
 ) {
@@ -402,15 +418,31 @@ fn spawn_service_jobs(
     let make = service.clone();
     jobs.spawn("domains", async move || make().follow_sites().await);
     let make = service.clone();
-    let purged = Arc::clone(cache);
+    let purged = Arc::clone(&edge.cache);
     jobs.spawn("purges", async move || Worker::new(purged, Data::new(make())).follow_purges().await);
     let make = service.clone();
     let kept = Arc::clone(&sites);
     jobs.spawn("releases", move || kept.run(make()));
     if let Some(certificates) = certificates {
         let make = service.clone();
-        jobs.spawn("certificates", move || acme::run(certificates, make(), move || sites.certified_names()));
+        let dns = Arc::clone(&edge.dns);
+        jobs.spawn("certificates", move || acme::run(certificates, make(), dns, move || sites.certified_names()));
     }
+}
+
+/// Starts the name server of a node that listens at `address`. Returns its thread, which never waits for the disk.
+fn spawn_name_server(
+    jobs: &Jobs,
+    service: impl Fn() -> Service + Clone + Send + 'static,
+    dns: Arc<Dns>,
+    server: NameServer,
+    address: SocketAddr,
+) -> Arbiter {
+    let make = service.clone();
+    jobs.spawn("dns-settings", async move || dns.follow_settings(&make()).await);
+    let arbiter = Arbiter::new();
+    jobs.on(arbiter.handle()).spawn("name-server", move || server.run(service(), address));
+    arbiter
 }
 
 /// The HTTP cache in a data folder.
@@ -570,7 +602,7 @@ fn serve(
     config: &NodeConfig,
     (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Arc<Certificates>>),
     settings: Settings,
-    (store, scrub, jobs, cache, older_network): (&Store, Scrub, JobStates, Arc<Cache>, watch::Sender<Option<NetworkId>>),
+    (store, scrub, jobs, edge, older_network): (&Store, Scrub, JobStates, Edge, watch::Sender<Option<NetworkId>>),
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
@@ -599,7 +631,7 @@ fn serve(
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
     let first = service();
-    let sites = open_sites(&first, &cache, renewed.clone())?;
+    let sites = open_sites(&first, &edge.cache, renewed.clone())?;
     let (records, served) = (first.sites, Data::from(Arc::clone(&sites)));
     let https = Data::new(Https { certificates: renewed.clone(), hsts: config.hsts });
     let is_for_visitors = move |name: &str| records.find(|| Some(name.to_owned())).is_some();
@@ -609,7 +641,8 @@ fn serve(
         let (peers, service) = (Data::clone(&peers), Data::new(service()));
         App::new()
             .configure(problem::configure)
-            .app_data(Data::new(Worker::new(Arc::clone(&cache), Data::clone(&service))))
+            .app_data(Data::new(Worker::new(Arc::clone(&edge.cache), Data::clone(&service))))
+            .app_data(Data::from(Arc::clone(&edge.dns)))
             .app_data(service)
             .app_data(served.clone())
             .app_data(Data::new(ready.clone()))

@@ -108,6 +108,7 @@ async fn serve_own_node(
             OwnerCall::Cache => cache::answer_as_home(worker, &request, caller, |site, name| sites.origin(site, name)).await,
             OwnerCall::Rollout => sites.on_rollout(&service, body).await,
             OwnerCall::Purges => worker.on_purges(body).await,
+            OwnerCall::Probe => http::on_probe(&request).await,
             OwnerCall::Certificates => sharing::answer(body, https.certificates.as_deref()).await,
         },
         Err(refusal) => Err(refusal),

@@ -4,6 +4,7 @@ pub(crate) mod access_keys;
 pub(crate) mod admin_key;
 pub(crate) mod backup;
 pub(crate) mod disks;
+pub(crate) mod dns;
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod invitations;

@@ -60,6 +60,7 @@ use prometheus_client::metrics::counter::Counter;
 use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
+pub use self::admin::dns::on_probe;
 use self::admin::{
     access_keys, admin_key, backup, disks, events, health, invitations, members, metrics, network, placement, readiness, recovery, salvage,
     scrub, sites, status,
@@ -155,6 +156,12 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(sites::remove_site);
     routes.add(sites::roll_out);
     routes.add(sites::explain);
+    routes.add(admin::dns::show_dns);
+    routes.add(admin::dns::check_delegation);
+    routes.add(admin::dns::change_domain);
+    routes.add(admin::dns::remove_domain);
+    routes.add(admin::dns::withhold);
+    routes.add(admin::dns::stop_withholding);
     routes.add(placement::placement);
     routes.add(placement::change_placement);
     routes.add(disks::list_disks);

@@ -10,7 +10,19 @@
 //! [`Peers::request`]: crate::peers::Peers::request
 //! [`PeerContext::admit`]: crate::gossip::PeerContext::admit
 
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use actix_web::web::Payload;
 use gossip_cdn_protocol::wire::VERSION;
+use gossip_cdn_server::problem::Problem;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+/// The largest JSON body of a call, in bytes.
+const MAX_QUESTION: usize = 64 << 10;
+/// How long that body may take to arrive.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A call between the nodes of one owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +35,8 @@ pub enum OwnerCall {
     Certificates,
     /// Makes a node read the latest state of a site, and asks whether it serves that.
     Rollout,
+    /// Asks where visitors reach a node, and whether it is ready for them.
+    Probe,
 }
 
 /// What the table says about a call.
@@ -38,7 +52,7 @@ pub(crate) struct Row {
 }
 
 impl OwnerCall {
-    const ALL: [Self; 4] = [Self::Cache, Self::Purges, Self::Certificates, Self::Rollout];
+    const ALL: [Self; 5] = [Self::Cache, Self::Purges, Self::Certificates, Self::Rollout, Self::Probe];
 
     pub(crate) fn row(self) -> Row {
         const CACHES: &str = "Only the nodes of one owner share their HTTP caches.";
@@ -48,6 +62,7 @@ impl OwnerCall {
             Self::Cache => Row { path: "/gossip/cache", operation: "cache", is_secret: false, refusal: CACHES },
             Self::Purges => Row { path: "/gossip/purges", operation: "cache", is_secret: false, refusal: CACHES },
             Self::Certificates => Row { path: "/gossip/certificates", operation: "certificates", is_secret: true, refusal: CERTIFICATES },
+            Self::Probe => Row { path: "/gossip/visitors", operation: "dns", is_secret: false, refusal: SITES },
             Self::Rollout => Row { path: "/gossip/rollout", operation: "rollout", is_secret: false, refusal: SITES },
         }
     }
@@ -61,6 +76,13 @@ impl OwnerCall {
     pub(crate) fn path_and_query(self) -> String {
         format!("{}?v={VERSION}", self.row().path)
     }
+}
+
+/// Reads the JSON body of a call that has been admitted.
+pub async fn read_question<T: DeserializeOwned>(body: Payload) -> Result<T, Problem> {
+    let json = timeout(QUESTION_TIMEOUT, body.to_bytes_limited(MAX_QUESTION)).await.ok().and_then(|read| read.ok()?.ok());
+    let question = json.and_then(|json| serde_json::from_slice(&json).ok());
+    question.ok_or_else(|| Problem::new(StatusCode::BAD_REQUEST, "malformed", "The body is not what this call needs."))
 }
 
 /// The protocol version in the query of a call. Other parameters are ignored, so that a later release can add some.

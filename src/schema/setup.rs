@@ -13,6 +13,7 @@ use gossip_cdn_model::grant::scope::KeyScope;
 use gossip_cdn_model::object::Tags;
 use gossip_cdn_model::object::archive::Versioning;
 use gossip_cdn_model::object::lock::LockSettings;
+use gossip_cdn_model::owner::dns::DomainSettings;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -38,6 +39,10 @@ pub struct Setup {
     /// The receivers of bucket events.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub webhooks: BTreeMap<String, WebhookRequest>,
+    /// The domains of the name servers.
+    #[schema(value_type = Object)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dns: BTreeMap<String, DomainSettings>,
 }
 
 /// The settings of a bucket. Those that are left out stay as they are, unless the setup is applied with pruning.

@@ -10,6 +10,7 @@
 //! Only a head is ever overwritten, and only by compare-and-swap.
 
 pub mod admin;
+pub mod dns;
 pub mod headers;
 pub mod paths;
 mod pattern;

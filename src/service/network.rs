@@ -36,6 +36,11 @@ impl Service {
         self.driver.is_alone()
     }
 
+    /// Whether members reach this node only through relays.
+    pub async fn is_hidden(&self) -> Result<bool, Error> {
+        Ok(self.driver.look(|node, _| !node.membership().me().relays().is_empty()).await?)
+    }
+
     /// Whether this node trusts the member that has connected with that key; `None` if no member has it.
     pub async fn trusts(&self, key: NodeId) -> Result<Option<bool>, Error> {
         Ok(self.driver.trusts(key).await?.ok())

@@ -1,19 +1,26 @@
 //! Describes the changes of a plan for people, without any secret.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
 /// The settings whose values are printed. Any other may be secret, or too long.
 const PRINTED: &str = "bytes compression consistency domains files listable lock max_bytes max_objects max_retention_days max_waiting \
-    may name preset public public_uploads redirect_from tags until versioning";
+    may name name_servers networks preset public public_uploads redirect_from tags until versioning";
 
 /// The lines so far.
 #[derive(Default)]
 pub(crate) struct Difference(pub(crate) Vec<String>);
 
 impl Difference {
+    /// Adds the lines about all entries of a kind.
+    pub(crate) fn add_all<T: Serialize>(&mut self, kind: &str, before: &BTreeMap<String, T>, after: &BTreeMap<String, T>) {
+        for name in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+            self.add(kind, name, before.get(name), after.get(name));
+        }
+    }
+
     /// Adds the line about an entry, unless it stays as it is. `None` means that it does not exist.
     pub(crate) fn add<T: Serialize>(&mut self, kind: &str, name: &str, before: Option<T>, after: Option<T>) {
         let [before, after] = [json!(before), json!(after)];

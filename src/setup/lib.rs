@@ -61,7 +61,9 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
     }
     let kept = keys::issued(service).await?.into_iter().filter(|(_, (_, validity))| *validity != Err(Invalid::Exposed));
     setup.keys = kept.map(|(id, (key, _))| (id, keys::describe(&key))).collect();
-    for (name, webhook) in service.owner_settings()?.webhooks {
+    let settings = service.owner_settings()?;
+    setup.dns = settings.domains;
+    for (name, webhook) in settings.webhooks {
         let url = if is_plain(&webhook.url) { &webhook.url } else { HIDDEN }.to_owned();
         setup.webhooks.insert(name, WebhookRequest { url, token: None, secret: None, ..describe_webhook(&webhook) });
     }
@@ -130,7 +132,7 @@ impl<'a> Plan<'a> {
             removed_webhooks: Vec::new(),
         };
         sites::prepare(service, &mut plan.setup.sites).await?;
-        let settings = plan.plan_webhooks()?;
+        let settings = plan.plan_settings()?;
         plan.plan_buckets(&settings).await?;
         plan.plan_keys().await?;
         Ok(plan)
@@ -144,7 +146,7 @@ impl<'a> Plan<'a> {
     /// Makes the changes, and returns their lines.
     pub async fn apply(mut self) -> Result<Vec<String>, Error> {
         let service = self.service;
-        service.change_owner_settings(|settings| self.set_webhooks(settings)).await?;
+        service.change_owner_settings(|settings| self.change_settings(settings)).await?;
         for name in &self.buckets {
             if service.buckets.bucket(name)?.is_none() {
                 // No write must find the bucket without its versioning, its locks or its events.
@@ -177,10 +179,11 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the settings as they will be.
-    fn plan_webhooks(&mut self) -> Result<OwnerSettings, Error> {
+    fn plan_settings(&mut self) -> Result<OwnerSettings, Error> {
         let before = self.service.owner_settings()?;
         let mut after = before.clone();
-        self.set_webhooks(&mut after)?;
+        self.change_settings(&mut after)?;
+        self.difference.add_all("domain", &before.domains, &after.domains);
         for (name, webhook) in after.webhooks.clone() {
             let is_removed = self.prunes && !self.setup.webhooks.contains_key(&name);
             self.difference.add(
@@ -195,6 +198,15 @@ impl<'a> Plan<'a> {
             }
         }
         Ok(after)
+    }
+
+    fn change_settings(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
+        if self.prunes {
+            settings.domains.clear();
+        }
+        settings.domains.extend(self.setup.dns.clone());
+        gossip_cdn_dns::settings::check(self.service, settings)?;
+        self.set_webhooks(settings)
     }
 
     fn set_webhooks(&self, settings: &mut OwnerSettings) -> Result<(), Error> {

@@ -88,7 +88,7 @@ impl Sites {
         }
         previews.sort();
         let previews = previews.into_iter().rev().take(MAX_CERTIFIED_PREVIEWS).map(|(_, name)| name);
-        self.records.by_domain().into_keys().filter(|name| !name.starts_with('*')).chain(previews).collect()
+        self.records.by_domain().into_keys().chain(previews).collect()
     }
 
     async fn keep(self: Arc<Self>, service: Rc<Service>, site: String) {

@@ -7,7 +7,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::Payload;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::calls::Target;
-use gossip_cdn_runtime::owner_calls::OwnerCall;
+use gossip_cdn_runtime::owner_calls::{OwnerCall, read_question};
 use gossip_cdn_schema::site::Asked;
 use gossip_cdn_schema::site::admin::RolloutResponse;
 use gossip_cdn_schema::site::paths::Spellings;
@@ -27,8 +27,6 @@ const LOOK: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// So many nodes are called at once.
 const AT_ONCE: usize = 64;
-/// The largest call, in bytes.
-const MAX_CALL: usize = 4096;
 
 /// What the nodes are to serve, besides the latest record of a site.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -63,9 +61,7 @@ impl Sites {
 
     /// Answers an [`OwnerCall::Rollout`] of a node that has been admitted.
     pub async fn on_rollout(&self, service: &Service, body: Payload) -> Result<HttpResponse, Problem> {
-        let json = timeout(TIMEOUT, body.to_bytes_limited(MAX_CALL)).await.ok().and_then(|read| read.ok()?.ok());
-        let rollout = json.and_then(|json| serde_json::from_slice(&json).ok());
-        let rollout = rollout.ok_or_else(|| Problem::new(StatusCode::BAD_REQUEST, "malformed", "The body does not name a site."))?;
+        let rollout = read_question(body).await?;
         Ok(if self.serves(service, &rollout).await { HttpResponse::NoContent() } else { HttpResponse::Accepted() }.finish())
     }
 

@@ -3,6 +3,7 @@
 mod access;
 mod commands;
 mod compression;
+mod dns;
 pub(crate) mod folder;
 mod http2;
 mod names;

@@ -54,6 +54,15 @@ pub(super) struct Answer {
     pub(super) pem: Option<String>,
 }
 
+pub(super) fn is_wildcard(name: &str) -> bool {
+    name.starts_with('*')
+}
+
+/// The wildcard whose certificate would be valid for a name.
+fn wildcard_of(name: &str) -> String {
+    format!("*{}", name.trim_start_matches(|letter| letter != '.'))
+}
+
 impl Slot {
     fn is_paused(&self) -> bool {
         self.paused_until.is_some_and(|until| Instant::now() < until)
@@ -68,9 +77,10 @@ impl Certificates {
     }
 
     /// Sets the names besides those in the settings. A new one begins with the certificate in its file, if there is one.
-    /// The challenge cannot prove a name with a `*`.
+    /// A name gets none of its own while that of its wildcard is valid.
     pub(crate) fn set_names(&self, more: Vec<String>) {
-        let names: BTreeSet<String> = more.into_iter().chain(self.settings.names.clone()).filter(|name| !name.contains('*')).collect();
+        let is_covered = |name: &str| !is_wildcard(name) && self.has_valid(&wildcard_of(name), crate::wall());
+        let names: BTreeSet<String> = more.into_iter().filter(|name| !is_covered(name)).chain(self.settings.names.clone()).collect();
         let known = self.names();
         let added: Vec<_> =
             names.difference(&known).map(|name| (name.clone(), Slot { issued: self.load(name), ..Slot::default() })).collect();
@@ -88,17 +98,25 @@ impl Certificates {
     pub(crate) fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         let is_authority = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
         let slots = self.slots.read();
-        let slot = hello.server_name().and_then(|name| slots.get(name)).or_else(|| slots.get(self.settings.names.first()?))?;
+        let of_name = |name| slots.get(name).or_else(|| slots.get(&wildcard_of(name)).filter(|slot| slot.issued.is_some()));
+        let slot = hello.server_name().and_then(of_name).or_else(|| slots.get(self.settings.names.first()?))?;
         if is_authority { slot.proof.clone() } else { slot.issued.as_ref().map(|issued| Arc::clone(&issued.config)) }
     }
 
     /// When the first of the certificates expires. While one is missing, this is the start of 1970, as if it had expired.
     pub(crate) fn expiry(&self) -> Option<WallTime> {
-        self.slots.read().values().map(|slot| slot.issued.as_ref().map_or(WallTime(0), |issued| issued.until)).min()
+        // Previews work without the certificate of their wildcard.
+        let slots = self.slots.read();
+        let needed = slots.iter().filter(|(name, slot)| slot.issued.is_some() || !is_wildcard(name));
+        needed.map(|(_, slot)| slot.issued.as_ref().map_or(WallTime(0), |issued| issued.until)).min()
     }
 
     /// Whether a name has a certificate that is valid at that time.
     pub(crate) fn is_valid(&self, name: &str, now: WallTime) -> bool {
+        self.has_valid(name, now) || self.has_valid(&wildcard_of(name), now)
+    }
+
+    fn has_valid(&self, name: &str, now: WallTime) -> bool {
         self.issued(name).is_some_and(|issued| issued.until > now)
     }
 
@@ -133,7 +151,7 @@ impl Certificates {
 
     /// The file of a name's certificate and key.
     pub(super) fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.pem"))
+        self.folder.join(format!("{}.pem", name.replace('*', "_")))
     }
 
     fn load(&self, name: &str) -> Option<Arc<Issued>> {

@@ -13,7 +13,7 @@ use actix_web::web::Payload;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
 use gossip_cdn_protocol::calls::Target;
-use gossip_cdn_runtime::owner_calls::OwnerCall;
+use gossip_cdn_runtime::owner_calls::{OwnerCall, read_question};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::jobs::rank;
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::certificates::{Answer, Certificates, Question};
 
-/// The largest message, in bytes.
+/// The largest answer, in bytes.
 const MAX_MESSAGE: usize = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -40,8 +40,8 @@ pub(super) async fn ask_all(service: &Service, question: &Question) -> Vec<(Answ
 
 /// Answers an [`OwnerCall::Certificates`] of a node that has been admitted.
 pub(crate) async fn answer(body: Payload, certificates: Option<&Certificates>) -> Result<HttpResponse, Problem> {
-    let json = timeout(TIMEOUT, body.to_bytes_limited(MAX_MESSAGE)).await.ok().and_then(|read| read.ok()?.ok());
-    let answer = json.and_then(|json| certificates?.answer(&serde_json::from_slice(&json).ok()?));
+    let question = read_question(body).await?;
+    let answer = certificates.and_then(|certificates| certificates.answer(&question));
     let unknown =
         || Problem::new(StatusCode::NOT_FOUND, "no-certificate", "This node gets no certificate for that name from that authority.");
     answer.map(|answer| HttpResponse::Ok().json(answer)).ok_or_else(unknown)

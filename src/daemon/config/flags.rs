@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use gossip_cdn_dns::Location;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::layout::CopyCount;
 use gossip_cdn_schema::size::Size;
@@ -92,6 +93,27 @@ pub struct NodeArgs {
     /// ACME directory URL for --acme and --tls-name [default: Let's Encrypt]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ACME_DIRECTORY", help_heading = "HTTPS")]
     pub(super) acme_directory: Option<String>,
+    /// Run a name server on this address, such as 203.0.113.7:53, for the domains of `gossip-cdn dns`; may be given
+    /// several times
+    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_DNS", value_delimiter = ',', help_heading = "DNS")]
+    #[serde(deserialize_with = "one_or_more")]
+    pub(super) dns: Vec<String>,
+    /// IP address to which the name servers send visitors of this node; may be given several times [default: the one
+    /// that other nodes use]
+    #[arg(long, value_name = "IP", env = "GOSSIP_CDN_PUBLIC_ADDRESS", value_delimiter = ',', help_heading = "DNS")]
+    #[serde(deserialize_with = "one_or_more")]
+    pub(super) public_address: Vec<String>,
+    /// Latitude and longitude of this node, such as 40.7,-74.0, by which the name servers find the nearest one
+    #[arg(long, value_name = "LAT,LON", env = "GOSSIP_CDN_LOCATION", allow_hyphen_values = true, help_heading = "DNS")]
+    #[serde(deserialize_with = "as_flag")]
+    pub(super) location: Option<Location>,
+    /// With --dns: a database of cities in the MaxMind DB format, which tells where clients are
+    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_GEO_DATABASE", help_heading = "DNS")]
+    pub(super) geo_database: Option<PathBuf>,
+    /// With --dns: responses per second to one network over UDP, beyond which it has to use TCP; 0 for no limit
+    /// [default: 200]
+    #[arg(long, value_name = "N", env = "GOSSIP_CDN_DNS_RATE", help_heading = "DNS")]
+    pub(super) dns_rate: Option<u32>,
     /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_CLUSTER", help_heading = "Network")]
     pub(super) cluster: Option<String>,

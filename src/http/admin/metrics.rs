@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_dns::Dns;
 use gossip_cdn_protocol::io::{LogStatus, MemberView, Misbehaviour, Status};
 use gossip_cdn_protocol::model::layout::{PlacementStatus, capacity};
 use gossip_cdn_protocol::{MemberState, NodeId, wire};
@@ -45,6 +46,7 @@ pub(crate) async fn metrics(
     service: Data<Service>,
     state: Data<State>,
     sites: Data<Sites>,
+    dns: Data<Dns>,
 ) -> Result<HttpResponse, HttpError> {
     let snapshot = service.snapshot().await?;
     let NodeSnapshot { status, placement, store, .. } = &snapshot;
@@ -53,6 +55,7 @@ pub(crate) async fn metrics(
     let is_ready = matches!(service.obstacle(&ready).await, Ok(None));
     register_gauges(&mut registry, &[("ready", "1 while /readyz reports that this node can serve requests", is_ready.into())]);
     state.requests.register(&mut registry);
+    dns.register(&mut registry);
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
     super::webhooks::register(&mut registry, &service.webhook_queues()?);

@@ -1,14 +1,15 @@
 //! System records: hidden records that the nodes of an owner keep for themselves. The log orders all their writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::bucket::events::{BucketEvent, is_webhook_name};
 use crate::grant::Secret;
-use crate::ids::BlobId;
+use crate::ids::{BlobId, NodeId};
 use crate::owner::OwnerId;
+use crate::owner::dns::DomainSettings;
 use crate::record::Record;
 use crate::record::json::is_default;
 
@@ -32,6 +33,12 @@ pub struct OwnerSettings {
     /// The fingerprints of the setup files that were applied and of their keys, the latest last.
     #[serde(skip_serializing_if = "is_default")]
     pub applied: Vec<u64>,
+    /// The domains of the name servers, by their names.
+    #[serde(skip_serializing_if = "is_default")]
+    pub domains: BTreeMap<String, DomainSettings>,
+    /// The nodes that the operator has taken out of the name servers' answers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub withheld: BTreeSet<NodeId>,
 }
 
 /// A receiver of bucket events.
@@ -96,6 +103,8 @@ impl OwnerSettings {
         for version in record.versions().iter().rev() {
             if let Some(SystemRecord::Settings(settings)) = version.content.system() {
                 merged.webhooks.extend(settings.webhooks.clone());
+                merged.domains.extend(settings.domains.clone());
+                merged.withheld.extend(&settings.withheld);
                 merged.applied.retain(|file| !settings.applied.contains(file));
                 merged.applied.extend(&settings.applied);
             }

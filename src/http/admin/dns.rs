@@ -1,0 +1,88 @@
+//! The routes of the name servers.
+
+use actix_web::web::{Data, Path};
+use actix_web::{FromRequest as _, HttpRequest, HttpResponse, delete, get, patch, put};
+use gossip_cdn_dns::{Dns, settings};
+use gossip_cdn_schema::site::dns::{DelegationResponse, DnsResponse, DomainChange};
+use gossip_cdn_server::endpoints::Ready;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request::{note, sender_of};
+use gossip_cdn_service::{Error, Service};
+
+use crate::auth::may::{MayAdmin, MayRead};
+use crate::body::JsonBody;
+use crate::errors::HttpError;
+use crate::{NO_STORE, errors};
+
+/// Lists the domains of the name servers, and probes which nodes can be named.
+#[utoipa::path(tag = "sites", responses((status = 200, description = "The domains and the nodes", body = DnsResponse)))]
+#[get("/-/dns")]
+pub(crate) async fn show_dns(_may: MayRead, dns: Data<Dns>, ready: Data<Ready>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(dns.describe(&service, &ready).await?))
+}
+
+/// Checks that the domains are delegated to the name servers, and that the names of sites lead there.
+#[utoipa::path(tag = "sites", responses((status = 200, description = "The problems", body = DelegationResponse)))]
+#[get("/-/dns/delegation")]
+pub(crate) async fn check_delegation(
+    _may: MayRead,
+    dns: Data<Dns>,
+    ready: Data<Ready>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(Box::pin(dns.check_delegation(&service, &ready)).await?))
+}
+
+/// Adds or changes a domain of the name servers.
+#[utoipa::path(tag = "sites", params(("name" = String, Path, description = "The domain")), request_body = DomainChange,
+    responses((status = 204, description = "The domain is stored"),
+        (status = 400, description = "A value is not valid; nothing was changed", content_type = "application/problem+json")))]
+#[patch("/-/dns/domains/{name}")]
+pub(crate) async fn change_domain(
+    _may: MayAdmin,
+    request: HttpRequest,
+    name: Path<String>,
+    JsonBody(change): JsonBody<DomainChange>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    settings::change_domain(&service, &name, &change).await?;
+    note(&request, |details| details.change = serde_json::to_string(&change).ok());
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Removes a domain of the name servers.
+#[utoipa::path(tag = "sites", params(("name" = String, Path, description = "The domain")),
+    responses((status = 204, description = "The domain is removed"),
+        (status = 404, description = "There is no such domain", content_type = "application/problem+json")))]
+#[delete("/-/dns/domains/{name}")]
+pub(crate) async fn remove_domain(_may: MayAdmin, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    settings::remove_domain(&service, &name).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Takes a node out of the answers of the name servers.
+#[utoipa::path(tag = "sites", params(("id" = String, Path, description = "The node's id")),
+    responses((status = 204, description = "The node is withheld"),
+        (status = 404, description = "None of your nodes has that id", content_type = "application/problem+json")))]
+#[put("/-/dns/withheld/{id}")]
+pub(crate) async fn withhold(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    settings::withhold(&service, id.parse().map_err(Error::from)?, true).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Lets the name servers name a node again.
+#[utoipa::path(tag = "sites", params(("id" = String, Path, description = "The node's id")),
+    responses((status = 204, description = "The node is not withheld")))]
+#[delete("/-/dns/withheld/{id}")]
+pub(crate) async fn stop_withholding(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    settings::withhold(&service, id.parse().map_err(Error::from)?, false).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Answers the probe of a name server that has been admitted. Before the node stops, it waits for that name server as
+/// for a load balancer.
+pub async fn on_probe(request: &HttpRequest) -> Result<HttpResponse, Problem> {
+    let (dns, ready, service) = <(Data<Dns>, Data<Ready>, Data<Service>)>::extract(request).await.map_err(Problem::internal)?;
+    service.shutdown.on_ready(sender_of(request).address);
+    Ok(HttpResponse::Ok().json(dns.profile(&service, &ready).await.map_err(|error| errors::problem(&error))?))
+}
