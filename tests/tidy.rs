@@ -14,7 +14,7 @@ const CRATES: &[&[&str]] = &[
     &["setup"],
     &["sites"],
     &["cache", "client"],
-    &["dns"],
+    &["dns", "traffic"],
     &["service"],
     &["blocks"],
     &["runtime"],

@@ -49,7 +49,7 @@ pub async fn explain(worker: Data<Worker>, destination: Destination<'_>, url: &U
     said.push(format!("The origin answers {}.", head.status));
     let obstacle = storing::obstacle(&head, &request.headers);
     said.push(match obstacle {
-        Some(why) => format!("The response is not stored, because {why}."),
+        Some((_, why)) => format!("The response is not stored, because {why}."),
         None if head.has_lifetime() => format!("The response is stored, and is fresh for {} s.", head.lifetime_in_seconds()),
         None => "The response is stored, but has no lifetime, so the origin is asked each time.".to_owned(),
     });

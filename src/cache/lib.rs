@@ -57,6 +57,7 @@ use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_server::pool::Pool;
 use gossip_cdn_service::Service;
 use gossip_cdn_store::{HttpCache as _, Store};
+use gossip_cdn_traffic::Traffic;
 use tokio::sync::watch;
 
 use self::compression::Compression;
@@ -88,6 +89,8 @@ pub struct Cache {
     fills: Arc<Fills>,
     buffers: Pool,
     compression: Compression,
+    /// Gets the latencies of the origins.
+    traffic: Arc<Traffic>,
 }
 
 /// The cache, with the connections of one thread.
@@ -101,7 +104,7 @@ pub struct Worker {
 impl Cache {
     /// Opens the cache in a folder, which is created when it is first needed. `memory` is the room for popular
     /// responses, and again for compressed ones, in bytes. This blocks while it reads the index.
-    pub fn open(folder: &Path, store: &Store, memory: usize) -> io::Result<Arc<Self>> {
+    pub fn open(folder: &Path, store: &Store, memory: usize, traffic: Arc<Traffic>) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             is_in_use: watch::Sender::default(),
             purges: PurgeLog::open(folder, store.identity().id)?,
@@ -110,6 +113,7 @@ impl Cache {
             fills: Fills::new(),
             buffers: Pool::new(BUFFERS),
             compression: Compression::new(memory),
+            traffic,
         }))
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use actix_web::HttpResponse;
 use actix_web::http::Method;
+use gossip_cdn_schema::site::misses::MissReason;
 use tokio::sync::oneshot;
 
 use crate::entries::Entry;
@@ -88,6 +89,7 @@ impl Request {
                 Reuse::Never => {}
             }
         }
+        self.reason.set(Some(self.why_unusable(found.as_deref())));
         let failed = match Box::pin(self.forward(mode, found.as_ref())).await {
             Ok(answer) => return Ok(answer),
             Err(failed) => failed,
@@ -173,6 +175,17 @@ impl Request {
         let old = found.filter(|entry| mode != Mode::Direct && (!self.is_purged(entry) || conditions::strong_tag(&entry.head).is_some()));
         let has_fallback = found.is_some_and(|entry| self.may_replace_error(entry)) || self.sender == Sender::Node { has_fallback: true };
         Fetch { request: Rc::clone(self), lead, is_direct: mode == Mode::Direct, old: old.cloned(), has_fallback }
+    }
+
+    fn why_unusable(&self, found: Option<&Entry>) -> MissReason {
+        match found {
+            None if self.method == Method::HEAD => MissReason::Head,
+            None => MissReason::Absent,
+            Some(entry) if self.is_purged(entry) => MissReason::Purged,
+            Some(entry) if !entry.head.has_lifetime() => MissReason::NoLifetime,
+            Some(entry) if entry.head.is_fresh(self.now()) => MissReason::Request,
+            Some(_) => MissReason::Expired,
+        }
     }
 
     fn is_purged(&self, entry: &Entry) -> bool {

@@ -23,6 +23,7 @@ use crate::reader::Reader;
 use crate::request::Request;
 use crate::rules::codings;
 use crate::rules::conditions::{self, SLICE};
+use crate::rules::storing;
 use crate::status::{CacheError, Outcome, Status};
 use crate::upstream::{Chunks, Response};
 
@@ -84,6 +85,12 @@ impl Request {
 
     /// Answers with a response that is not stored.
     pub(crate) fn pass_on(&self, Response { head, length, body, .. }: Response) -> HttpResponse {
+        // A 206 or a 304 has the headers that have kept the whole response out of the cache.
+        let is_derived = matches!(head.status, StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
+        let status = if is_derived { StatusCode::OK } else { head.status };
+        if let Some((reason, _)) = storing::obstacle_with_status(status, &head, &self.headers) {
+            self.reason.set(Some(reason));
+        }
         let body = match (head.status, &self.method) {
             (StatusCode::NOT_MODIFIED | StatusCode::NO_CONTENT, _) => BoxBody::new(body::None::new()),
             (_, &Method::HEAD) => self.streamed(length, stream::empty().boxed_local()),

@@ -1,5 +1,6 @@
 //! A request for a URL under the name of an origin.
 
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::web::Data;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
+use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::serve::Departure;
 
@@ -60,6 +62,8 @@ pub(crate) struct Request {
     pub(crate) departure: Departure,
     pub(crate) key: Id,
     pub(crate) context: Context,
+    /// Why no stored response has answered it, as far as that is known.
+    pub(crate) reason: Cell<Option<MissReason>>,
 }
 
 impl Request {
@@ -67,7 +71,22 @@ impl Request {
         let Message { method, url, headers, codings, terms, client, is_trial } = message;
         let key = origin.key(&url, &terms);
         let context = Context::new(&url.path, &headers, site_terms(&origin, &terms));
-        Rc::new(Self { worker, origin, method, url, headers, codings, terms, client, is_trial, sender, departure, key, context })
+        Rc::new(Self {
+            worker,
+            origin,
+            method,
+            url,
+            headers,
+            codings,
+            terms,
+            client,
+            is_trial,
+            sender,
+            departure,
+            key,
+            context,
+            reason: Cell::default(),
+        })
     }
 
     /// This request as the cache sends it to renew or complete an entry.

@@ -1,6 +1,7 @@
 //! What the cache has done with a request, for `Cache-Status` (RFC 9211), the metrics and error responses.
 
 use actix_web::http::StatusCode;
+use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::problem::Problem;
 
 /// The result of a request in the metrics.
@@ -35,6 +36,18 @@ impl Status {
     pub(crate) const NO_ROOM: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0; detail=busy");
     pub(crate) const BYPASS: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=bypass");
     pub(crate) const METHOD: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=method");
+
+    /// Why a request with this status was a miss, if it was one. `found` is what its lookup or its response has shown.
+    pub(crate) fn reason(self, response: StatusCode, found: Option<MissReason>) -> Option<MissReason> {
+        Some(match self {
+            Self::HIT | Self::WHILE_REVALIDATING => return None,
+            Self::METHOD => MissReason::Method,
+            Self::PARTIAL => MissReason::Partial,
+            Self::NO_ROOM => MissReason::Busy,
+            _ if self == Self::IN_PLACE_OF_ERROR || response.is_server_error() => MissReason::OriginFailed,
+            _ => found.unwrap_or(MissReason::Request),
+        })
+    }
 }
 
 /// Why a request has no response.

@@ -200,13 +200,20 @@ impl Request {
 
     async fn send_to(&self, at: usize, sending: &Sending<'_>) -> Result<http1::Response<Incoming>, CacheError> {
         let server = &self.origin.servers[at];
+        let start = Instant::now();
         let result = match self.send_once(server, sending).await {
             // The server may just have closed a pooled connection.
             Err(CacheError::Closed) if sending.is_repeatable() => self.send_once(server, sending).await,
             result => result,
         };
         match &result {
-            Ok(_) => server.on_response(),
+            Ok(_) => {
+                server.on_response();
+                // The time of an upload depends on its client.
+                if sending.is_repeatable() {
+                    self.cache().traffic.count_origin(&self.origin.config.site, self.now(), start.elapsed());
+                }
+            }
             Err(CacheError::Unreachable) => {
                 // A failure under the name of a preview, which visitors choose, could otherwise mark it down for all.
                 if self.url.name == self.origin.config.domain || !server.url.starts_with("https:") {

@@ -3,6 +3,7 @@
 //! Cookies and query parameters are left out only on *trial*. If the response to a trial cannot be shared, it is
 //! discarded with all its headers, and the request is repeated as it came. The second response is never stored.
 
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -13,9 +14,11 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::sender_of;
+use gossip_cdn_server::request::tap::CacheResult;
+use gossip_cdn_server::request::{note, sender_of};
 use gossip_cdn_server::serve::Departure;
 use gossip_cdn_server::transport::is_https;
 
@@ -54,11 +57,16 @@ pub async fn serve(
         let why = "The origin of this site leads back to the cache; check it with `gossip-cdn site show`.";
         return Err(Problem::new(StatusCode::LOOP_DETECTED, "loop", why));
     }
-    let visit = Visit { worker: &worker, destination: &destination, client, departure: Departure::of(client) };
+    let visit = Visit { worker: &worker, destination: &destination, client, departure: Departure::of(client), reason: Cell::default() };
     // A write goes on without its client anyway.
     let departure = if client.method().is_safe() { visit.departure.clone() } else { Departure::default() };
     let answer = unless_departed(&departure, pin!(visit.answer(body))).await.unwrap_or(Err(CacheError::Timeout));
-    destination.origin.count(answer.as_ref().map_or(Outcome::Error, |(_, status)| status.0));
+    let (outcome, reason) = match &answer {
+        Ok((response, status)) => (status.0, status.reason(response.status(), visit.reason.get())),
+        Err(_) => (Outcome::Error, Some(MissReason::OriginFailed)),
+    };
+    destination.origin.count(outcome);
+    note(client, |details| details.cache = Some(CacheResult { name: Outcome::ALL[outcome as usize], reason }));
     let (mut response, Status(_, status)) = answer.map_err(CacheError::problem)?;
     if client.version() < Version::HTTP_11 && response.body().size() == BodySize::Stream {
         // The server would send chunks, which this client cannot read.
@@ -107,6 +115,8 @@ struct Visit<'a> {
     destination: &'a Destination<'a>,
     client: &'a HttpRequest,
     departure: Departure,
+    /// Why the cache has not answered.
+    reason: Cell<Option<MissReason>>,
 }
 
 impl Visit<'_> {
@@ -125,14 +135,20 @@ impl Visit<'_> {
         }
         let mut message = self.message();
         codings::restore_tags(&mut message.headers);
-        Ok((Box::pin(self.request(message).bypass(client, body)).await?, if is_read { Status::BYPASS } else { Status::METHOD }))
+        let request = self.request(message);
+        let response = Box::pin(request.bypass(client, body)).await?;
+        self.reason.set(self.reason.get().or(request.reason.get()));
+        Ok((response, if is_read { Status::BYPASS } else { Status::METHOD }))
     }
 
     /// `None` if the request has to go past the cache.
     async fn shared_answer(&self) -> Result<Option<Answer>, CacheError> {
         let message = self.message();
         let trial = match self.destination.plan(&message) {
-            Plan::Bypass(_) => return Ok(None),
+            Plan::Bypass(_) => {
+                self.reason.set(Some(if self.destination.sharing.bypass { MissReason::Rule } else { MissReason::PrivateCookie }));
+                return Ok(None);
+            }
             Plan::AsItCame => None,
             Plan::Trial(trial) => Some(trial),
         };
@@ -147,7 +163,10 @@ impl Visit<'_> {
                 }
                 Ok(None)
             }
-            (answer, _) => answer.map(Some),
+            (answer, _) => {
+                self.reason.set(request.reason.get());
+                answer.map(Some)
+            }
         }
     }
 

@@ -26,6 +26,8 @@ use gossip_cdn_schema::health::Storage;
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::PlacementResponse;
+use gossip_cdn_schema::site::requests::AccessLogsResponse;
+use gossip_cdn_schema::site::traffic::TrafficResponse;
 use gossip_cdn_schema::status::{JobState, StatusResponse};
 use serde_json::{Value, json};
 
@@ -159,6 +161,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     findings.extend(unfinished_imports(client).await);
     findings.extend(origins::check(&status.cache));
     findings.extend(dns::check(client).await);
+    findings.extend(access_logs(client).await);
     findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
     findings.extend([exposed, plain_keys, certificate, failed_jobs].into_iter().filter_map(|check| check(&status)));
     findings
@@ -249,6 +252,15 @@ fn failed_jobs(status: &StatusResponse) -> Option<Finding> {
     let failed = Vec::from_iter(status.jobs.iter().filter(|(_, state)| **state == JobState::Failed).map(|(name, _)| name.as_str()));
     let detail = format!("these background jobs have crashed: {}", failed.join(", "));
     (!failed.is_empty()).then(|| Finding::fault("jobs", detail, "restart the node, and report the error in its log as a bug"))
+}
+
+async fn access_logs(client: &Client) -> Option<Finding> {
+    let AccessLogsResponse { access_logs } = client.json("/-/access-logs").await.ok()?;
+    access_logs.first_key_value()?;
+    let TrafficResponse { dropped_log_lines, log_errors, .. } = client.json("/-/traffic").await.ok()?;
+    let dropped = (dropped_log_lines > 0).then(|| format!("the access logs of the last hour lack {dropped_log_lines} lines"));
+    let detail = log_errors.into_iter().next().or(dropped)?;
+    Some(Finding::warning("logs", detail, "check the buckets in `gossip-cdn access-log ls`, and their quotas"))
 }
 
 async fn unfinished_imports(client: &Client) -> Option<Finding> {

@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `credentials` | which node is called, which key is sent, and saved keys |
-//! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets, sites and their caches |
+//! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets, sites with their caches, DNS and traffic |
 //! | `network`, `doctor`, `placement`, `disks` | members, diagnosis, replication settings, the disks of a node |
 //! | `health` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder or to another S3 server, and downloading it again |
@@ -163,6 +163,15 @@ pub enum ClientCommand {
     /// Let the nodes be the name servers of a domain, and send visitors to a near and healthy one
     #[command(subcommand, after_help = "Example: gossip-cdn dns set cdn.example.org --ns ns1.example.org,ns2.example.org")]
     Dns(site::dns::DnsCommand),
+    /// Show the requests, the hit rate, the reasons for misses and the top paths of all nodes
+    #[command(after_help = "Example: gossip-cdn traffic www --since 24h")]
+    Traffic(site::traffic::TrafficArgs),
+    /// Follow the requests for a site or a bucket at all nodes; press Ctrl-C to stop
+    #[command(after_help = "Example: gossip-cdn tail www --status 5xx")]
+    Tail(site::tail::TailArgs),
+    /// Write the requests for a site or a bucket into another bucket
+    #[command(subcommand, after_help = "Example: gossip-cdn access-log set www --to logs")]
+    AccessLog(site::access_logs::AccessLogCommand),
     /// Show the versions of a blob, and the nodes that store it
     #[command(subcommand, after_help = "Example: gossip-cdn blob holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Blob(BlobCommand),
@@ -272,6 +281,9 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
         ClientCommand::Site(command) => site::run(&screen, command).await,
         ClientCommand::Dns(command) => site::dns::run(&screen, command).await,
+        ClientCommand::Traffic(arguments) => site::traffic::run(&screen, arguments).await,
+        ClientCommand::Tail(arguments) => site::tail::run(&screen, arguments).await,
+        ClientCommand::AccessLog(command) => site::access_logs::run(&screen, command).await,
         ClientCommand::Purge(arguments) => purge::run(&screen, arguments).await,
         ClientCommand::Blob(BlobCommand::Versions(arguments)) => list::versions(&screen, arguments).await,
         ClientCommand::Blob(BlobCommand::Holders(arguments)) => list::holders(&screen, arguments).await,

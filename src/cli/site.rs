@@ -1,8 +1,11 @@
 //! The `site` command: creates, shows, changes, explains and removes sites (proposal 0059).
 
+pub(crate) mod access_logs;
 pub(crate) mod dns;
 pub(crate) mod purge;
 pub(crate) mod releases;
+pub(crate) mod tail;
+pub(crate) mod traffic;
 
 use std::path::PathBuf;
 
@@ -10,8 +13,7 @@ use awc::http::{Method, header};
 use clap::{Args, Subcommand};
 use gossip_cdn_model::bucket::site::{FileSource, Preset, SiteSettings};
 use gossip_cdn_schema::plural::counted;
-use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse};
-use gossip_cdn_schema::site::traffic::{SiteResponse, SitesResponse};
+use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse};
 
 use crate::bucket::{links, make, name};
 use crate::client::{Client, collect, with_query};
@@ -238,11 +240,10 @@ fn report_rollout(screen: &Screen, RolloutResponse { pending, absent, hidden, ..
 
 async fn list(screen: &Screen, LsArgs { json, connection }: LsArgs) -> Outcome {
     let listed: Verbatim<SitesResponse> = connection.client().await?.json("/-/sites").await?;
-    let mut rows = vec![["NAME", "SITE", "SERVES", "REQUESTS IN AN HOUR"].map(str::to_owned).to_vec()];
-    for SiteResponse { name, site, redirects_to, bucket, origin, minutes } in listed.read.sites {
+    let mut rows = vec![["NAME", "SITE", "SERVES"].map(str::to_owned).to_vec()];
+    for SiteResponse { name, site, redirects_to, bucket, origin } in listed.read.sites {
         let sources = [redirects_to.map(|to| format!("a redirect to {to}")), bucket.map(|_| "its files".to_owned()), origin];
-        let requests = minutes.iter().map(|minute| minute.requests).sum::<u64>();
-        rows.push(vec![name, site, Vec::from_iter(sources.into_iter().flatten()).join(", "), requests.to_string()]);
+        rows.push(vec![name, site, Vec::from_iter(sources.into_iter().flatten()).join(", ")]);
     }
     screen.raw(&if json { format!("{}\n", listed.json) } else { table(&rows) }).map(|()| Tally::default())
 }

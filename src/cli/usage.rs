@@ -14,10 +14,11 @@ use clap::{Command, Error};
 pub use self::reference::{reference, write_manual};
 
 /// The headings of the overview, and the commands under each.
-const HEADINGS: [(&str, &[&str]); 7] = [
+const HEADINGS: [(&str, &[&str]); 8] = [
     ("Servers", &["demo", "node", "bootstrap"]),
     ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
     ("Web sites and caches", &["publish", "site", "purge", "dns"]),
+    ("Traffic", &["traffic", "tail", "access-log"]),
     ("Access", &["login", "logout", "key", "secret", "invite"]),
     ("Setup", &["import", "apply", "export", "webhook"]),
     ("Operation", &["doctor", "status", "ready", "member", "disk", "data", "backup", "restore"]),

@@ -193,6 +193,8 @@ pub struct NodeConfig {
     pub cache_bytes: usize,
     /// Threads that serve HTTP; one for each processor if `None`.
     pub workers: Option<usize>,
+    /// Whether it keeps statistics of its traffic.
+    pub has_statistics: bool,
     /// Format of the log.
     pub log_format: LogFormat,
     /// Filter of the log.
@@ -306,6 +308,7 @@ impl NodeConfig {
             cache_bytes: usize::try_from(cache.0)
                 .map_err(|_| ConfigError("--cache exceeds this machine's address space: use a smaller value".into()))?,
             workers: workers.map(|workers| within("--workers", workers, 1, WORKERS_MOST)).transpose()?,
+            has_statistics: !(flags.no_statistics || file.no_statistics),
             log_format: flags.log_format.or(file.log_format).unwrap_or_default(),
             log: flags.log.or(file.log).unwrap_or_else(|| "info".into()),
             warnings,

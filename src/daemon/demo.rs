@@ -17,7 +17,6 @@ const SITE_ATTEMPTS: usize = 300;
 const SITE_PAUSE: Duration = Duration::from_millis(200);
 
 /// A running demo.
-#[derive(Debug)]
 pub struct RunningDemo {
     /// The bootstrap node.
     pub bootstrap: gossip_cdn_bootstrap::Running,

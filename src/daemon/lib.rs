@@ -4,7 +4,7 @@
 //! protocol core), and one for the background jobs, such as transfers from peers. The writer starts another thread for
 //! each checkpoint, and the log and the name server each have a thread of their own.
 //!
-//! After a signal, a node first waits for its load balancers, its requests and its copies ([`Shutdown`]). It then stops
+//! After a signal, a node first waits for its load balancers, its requests and its copies (`Shutdown`). It then stops
 //! in these steps. Requests that are waiting for other nodes, for example for more copies, get their response; ordered
 //! writes under way get two seconds to finish. The server stops accepting connections. The remaining requests finish,
 //! and then pending commits finish. The core tells other nodes that this node is leaving. Finally, the store is closed.
@@ -62,10 +62,10 @@ use gossip_cdn_service::admin::disks::release_inherited_files;
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::jobs::{JobStates, expire, expire_covered_payloads};
 use gossip_cdn_service::multipart::sweep_uploads;
-use gossip_cdn_service::shutdown::Shutdown;
 use gossip_cdn_service::{Service, Settings};
 use gossip_cdn_sites::Sites;
 use gossip_cdn_store::{Degraded, Identity, Scrub, Scrubber, Store, Trimmer, Writer};
+use gossip_cdn_traffic::Traffic;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
@@ -89,7 +89,6 @@ const DRAIN: Duration = Duration::from_secs(5);
 const COMMITS: Duration = Duration::from_secs(3);
 
 /// A node that runs.
-#[derive(Debug)]
 pub struct RunningNode {
     /// Its id.
     pub id: NodeId,
@@ -99,7 +98,8 @@ pub struct RunningNode {
     /// The server of `--redirect-from`.
     redirector: Option<ServerHandle>,
     streams: Streams,
-    shutdown: Shutdown,
+    service: Box<Service>,
+    traffic: Arc<Traffic>,
     driver: Handle,
     ended: oneshot::Receiver<()>,
     tasks: TaskTracker,
@@ -117,6 +117,7 @@ pub struct RunningNode {
 struct Edge {
     cache: Arc<Cache>,
     dns: Arc<Dns>,
+    traffic: Arc<Traffic>,
 }
 
 /// The store's writer on its thread.
@@ -170,7 +171,7 @@ impl RunningNode {
     /// Waits for load balancers, requests and copies, or until another signal arrives.
     async fn prepare_to_stop(&self) {
         match gossip_cdn_server::signals::shutdown() {
-            Ok(second_signal) => Box::pin(self.shutdown.prepare(|| self.streams.end(), second_signal)).await,
+            Ok(second_signal) => Box::pin(self.service.shutdown.prepare(|| self.streams.end(), second_signal)).await,
             Err(error) => tracing::warn!("cannot listen for a second signal, so the node stops without waiting: {error}"),
         }
     }
@@ -178,9 +179,11 @@ impl RunningNode {
     /// Stops the node: connections, commits, farewells, the store, in this order.
     pub async fn stop(self) {
         self.streams.end();
+        drop(tokio::time::timeout(COMMITS, self.traffic.flush_logs(&self.service)).await);
         // After this, the server only waits for bytes in flight. If the driver has ended, no client waits for it.
         self.driver.conclude().await.ok();
         join_all(self.redirector.iter().chain([&self.server]).map(|server| server.stop(true))).await;
+        drop(tokio::time::timeout(COMMITS, self.traffic.close(&self.service)).await);
         self.tasks.close();
         drop(tokio::time::timeout(COMMITS, self.tasks.wait()).await);
         if self.driver.leave().await.is_ok() {
@@ -317,13 +320,13 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
     let tasks = TaskTracker::new();
     let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
-    let edge = Edge { cache: open_cache(&config, &dir, &store).await?, dns };
+    let edge = open_edge(&config, &dir, &store, dns).await?;
     let older_network = watch::Sender::new(None);
     spawn_seeds(&jobs, &config, &store, &handle, &older_network);
     let stores = (&store, scrub, jobs.states.clone(), edge.clone(), older_network.clone());
     let (server, streams, service, sites) =
         serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
-    let shutdown = service().shutdown;
+    let own_service = Box::new(service());
     spawn_service_jobs(&jobs, &service, &edge, sites, renewed);
     arbiters.extend(name_server.map(|server| spawn_name_server(&jobs, service.clone(), edge.dns, server, address)));
     if let Some(wanted) = config.setup.clone() {
@@ -336,7 +339,8 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
         server,
         redirector,
         streams,
-        shutdown,
+        service: own_service,
+        traffic: edge.traffic,
         driver: handle,
         ended,
         tasks,
@@ -421,6 +425,12 @@ fn spawn_service_jobs(
     let purged = Arc::clone(&edge.cache);
     jobs.spawn("purges", async move || Worker::new(purged, Data::new(make())).follow_purges().await);
     let make = service.clone();
+    let traffic = Arc::clone(&edge.traffic);
+    jobs.spawn("statistics", async move || traffic.keep_statistics(&make()).await);
+    let make = service.clone();
+    let traffic = Arc::clone(&edge.traffic);
+    jobs.spawn("access-logs", async move || traffic.keep_logs(&make()).await);
+    let make = service.clone();
     let kept = Arc::clone(&sites);
     jobs.spawn("releases", move || kept.run(make()));
     if let Some(certificates) = certificates {
@@ -445,10 +455,13 @@ fn spawn_name_server(
     arbiter
 }
 
-/// The HTTP cache in a data folder.
-async fn open_cache(config: &NodeConfig, data: &Path, store: &Store) -> std::io::Result<Arc<Cache>> {
-    let (folder, store, memory) = (data.join("cache"), store.clone(), config.cache_bytes / 2);
-    spawn_blocking(move || Cache::open(&folder, &store, memory)).await?
+/// Opens the HTTP cache and the statistics in a data folder.
+async fn open_edge(config: &NodeConfig, data: &Path, store: &Store, dns: Arc<Dns>) -> std::io::Result<Edge> {
+    let traffic = Traffic::new(config.has_statistics.then_some(data));
+    let folder = data.join("cache");
+    let store = store.clone();
+    let memory = config.cache_bytes / 2;
+    spawn_blocking(move || Ok(Edge { cache: Cache::open(&folder, &store, memory, Arc::clone(&traffic))?, dns, traffic })).await?
 }
 
 /// The sites of a node. No request under a site's name may reach an API, so they are read before the first one.
@@ -631,6 +644,7 @@ fn serve(
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
     let first = service();
+    edge.traffic.refresh_logs(&first);
     let sites = open_sites(&first, &edge.cache, renewed.clone())?;
     let (records, served) = (first.sites, Data::from(Arc::clone(&sites)));
     let https = Data::new(Https { certificates: renewed.clone(), hsts: config.hsts });
@@ -643,6 +657,8 @@ fn serve(
             .configure(problem::configure)
             .app_data(Data::new(Worker::new(Arc::clone(&edge.cache), Data::clone(&service))))
             .app_data(Data::from(Arc::clone(&edge.dns)))
+            .app_data(Data::from(Arc::clone(&edge.traffic)))
+            .app_data(edge.traffic.tap(Data::clone(&service)))
             .app_data(service)
             .app_data(served.clone())
             .app_data(Data::new(ready.clone()))

@@ -11,8 +11,10 @@ use gossip_cdn_http as http;
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_s3 as s3;
+use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::guard::{self, Guards};
 use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request::note;
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::sites::SiteName;
@@ -108,6 +110,8 @@ async fn serve_own_node(
             OwnerCall::Cache => cache::answer_as_home(worker, &request, caller, |site, name| sites.origin(site, name)).await,
             OwnerCall::Rollout => sites.on_rollout(&service, body).await,
             OwnerCall::Purges => worker.on_purges(body).await,
+            OwnerCall::Traffic => http::on_traffic(&request, body).await,
+            OwnerCall::Tail => http::on_tail(&request, body).await,
             OwnerCall::Probe => http::on_probe(&request).await,
             OwnerCall::Certificates => sharing::answer(body, https.certificates.as_deref()).await,
         },
@@ -130,6 +134,7 @@ async fn serve_visitor(
 ) -> actix_web::Result<ServiceResponse> {
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
+    note(&request, |details| details.counted_for = Some(Subject::Site(name.record.name.clone())));
     let redirect = https.redirect(&request);
     let is_preflight = request.method() == Method::OPTIONS && redirect.is_none();
     let mut answer = match redirect {

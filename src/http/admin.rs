@@ -19,4 +19,5 @@ pub(crate) mod scrub;
 pub(crate) mod setup;
 pub(crate) mod sites;
 pub(crate) mod status;
+pub(crate) mod traffic;
 pub(crate) mod webhooks;

@@ -61,6 +61,7 @@ use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
 pub use self::admin::dns::on_probe;
+pub use self::admin::traffic::{on_tail, on_traffic};
 use self::admin::{
     access_keys, admin_key, backup, disks, events, health, invitations, members, metrics, network, placement, readiness, recovery, salvage,
     scrub, sites, status,
@@ -156,6 +157,12 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(sites::remove_site);
     routes.add(sites::roll_out);
     routes.add(sites::explain);
+    routes.add(admin::traffic::all_traffic);
+    routes.add(admin::traffic::traffic_of);
+    routes.add(admin::traffic::tail);
+    routes.add(admin::traffic::list_access_logs);
+    routes.add(admin::traffic::put_access_log);
+    routes.add(admin::traffic::remove_access_log);
     routes.add(admin::dns::show_dns);
     routes.add(admin::dns::check_delegation);
     routes.add(admin::dns::change_domain);
@@ -294,6 +301,7 @@ pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_we
 async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let service = auth::service_of(request)?;
     let key = KeyPath::parse(request, service).await?;
+    operations::note_subject(request, service, key.as_ref());
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
     auth::admit(request, service, key, blob_in(request.match_info().as_str())?).await?;
     if preconditions_of(request.headers()).must_be_evaluated(request.method().is_safe()) && !operations::is_for_file(request) {

@@ -8,8 +8,10 @@ use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::keys::split;
 use gossip_cdn_schema::links::is_payload;
+use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::request::metrics::{self, RequestKind};
 use gossip_cdn_server::request::note;
+use gossip_cdn_service::Service;
 
 use crate::auth::service_of;
 use crate::key_path::KeyPath;
@@ -61,6 +63,15 @@ pub(crate) fn on_file(api: &'static str, method: &Method) -> RequestKind {
         _ => return RequestKind::other(api),
     };
     RequestKind { api, operation }
+}
+
+/// Notes what the statistics count a request for, if it is for a file or a folder of this node's owner.
+pub(crate) fn note_subject(request: &HttpRequest, service: &Service, key: Option<&KeyPath>) {
+    let subject = match key.filter(|path| request.method() != Method::PUT || !path.key.is_empty()) {
+        Some(path) => (path.owner == service.buckets.owner).then(|| Subject::Bucket(path.bucket.clone())),
+        None => is_for_file(request).then_some(Subject::Blobs),
+    };
+    note(request, |details| details.counted_for = subject);
 }
 
 /// Counts the bytes of an answered request for the bucket in its path, if that belongs to this node's owner.

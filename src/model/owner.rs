@@ -15,6 +15,7 @@
 //! GUID determines whose nodes may write the blob. GUIDs of other UUID versions name no owner and are called
 //! **common**: every owner may write them.
 
+pub mod access_log;
 pub mod dns;
 pub mod system;
 

@@ -37,6 +37,10 @@ pub enum OwnerCall {
     Rollout,
     /// Asks where visitors reach a node, and whether it is ready for them.
     Probe,
+    /// Asks for the statistics of a node.
+    Traffic,
+    /// Asks for its latest requests.
+    Tail,
 }
 
 /// What the table says about a call.
@@ -52,16 +56,19 @@ pub(crate) struct Row {
 }
 
 impl OwnerCall {
-    const ALL: [Self; 5] = [Self::Cache, Self::Purges, Self::Certificates, Self::Rollout, Self::Probe];
+    const ALL: [Self; 7] = [Self::Cache, Self::Purges, Self::Certificates, Self::Rollout, Self::Probe, Self::Traffic, Self::Tail];
 
     pub(crate) fn row(self) -> Row {
         const CACHES: &str = "Only the nodes of one owner share their HTTP caches.";
         const CERTIFICATES: &str = "Only the nodes of one owner in a closed network share certificates.";
         const SITES: &str = "Only the nodes of one owner serve its sites.";
+        const TRAFFIC: &str = "Only the nodes of one owner see its traffic.";
         match self {
             Self::Cache => Row { path: "/gossip/cache", operation: "cache", is_secret: false, refusal: CACHES },
             Self::Purges => Row { path: "/gossip/purges", operation: "cache", is_secret: false, refusal: CACHES },
             Self::Certificates => Row { path: "/gossip/certificates", operation: "certificates", is_secret: true, refusal: CERTIFICATES },
+            Self::Traffic => Row { path: "/gossip/traffic", operation: "traffic", is_secret: false, refusal: TRAFFIC },
+            Self::Tail => Row { path: "/gossip/tail", operation: "traffic", is_secret: false, refusal: TRAFFIC },
             Self::Probe => Row { path: "/gossip/visitors", operation: "dns", is_secret: false, refusal: SITES },
             Self::Rollout => Row { path: "/gossip/rollout", operation: "rollout", is_secret: false, refusal: SITES },
         }

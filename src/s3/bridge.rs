@@ -17,12 +17,15 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::object::HEADERS;
+use gossip_cdn_runtime::gossip::caller_of;
+use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request;
 use gossip_cdn_server::request::metrics::{self, RequestKind};
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::{Error, Service};
+use percent_encoding::percent_decode_str;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
@@ -79,6 +82,8 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         trailers: Cell::new(None),
         answer: Cell::new(None),
     });
+    let subject = subject_of(&call).await;
+    request::note(&call.request, |details| details.counted_for = subject);
     if let Some(answer) = preflight(&call) {
         return Ok(request.into_response(answer));
     }
@@ -92,6 +97,17 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         given_up.hold(call.body.clone());
     }
     Ok(request.into_response(answer))
+}
+
+/// What the statistics count a request for, even if it is refused. One that another node forwards is counted there.
+async fn subject_of(call: &Call) -> Option<Subject> {
+    if let Some(caller) = caller_of(&call.request).filter(|_| validation::may_be_forwarded(&call.request))
+        && matches!(Box::pin(call.service.trusts(caller)).await, Ok(Some(true)))
+    {
+        return None;
+    }
+    let in_path = || Some(percent_decode_str(call.request.path()).decode_utf8_lossy().split('/').nth(1)?.to_owned());
+    call.header("host").and_then(|host| call.guards.hosts.subdomain(host)).or_else(in_path).map(Subject::Bucket)
 }
 
 /// Lets a page of any origin send its request. [`super::access`] judges that request itself.

@@ -13,6 +13,7 @@ use gossip_cdn_model::grant::scope::KeyScope;
 use gossip_cdn_model::object::Tags;
 use gossip_cdn_model::object::archive::Versioning;
 use gossip_cdn_model::object::lock::LockSettings;
+use gossip_cdn_model::owner::access_log::AccessLog;
 use gossip_cdn_model::owner::dns::DomainSettings;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -43,6 +44,10 @@ pub struct Setup {
     #[schema(value_type = Object)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub dns: BTreeMap<String, DomainSettings>,
+    /// The access logs of sites and buckets.
+    #[schema(value_type = Object)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub access_logs: BTreeMap<String, AccessLog>,
 }
 
 /// The settings of a bucket. Those that are left out stay as they are, unless the setup is applied with pruning.

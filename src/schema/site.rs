@@ -12,9 +12,11 @@
 pub mod admin;
 pub mod dns;
 pub mod headers;
+pub mod misses;
 pub mod paths;
 mod pattern;
 pub mod redirects;
+pub mod requests;
 pub mod traffic;
 
 use std::collections::BTreeMap;

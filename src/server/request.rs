@@ -11,7 +11,7 @@
 pub mod authorization;
 mod log;
 pub mod metrics;
-mod traffic;
+pub mod tap;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
@@ -24,6 +24,7 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage as _, HttpRequest};
+use gossip_cdn_schema::site::traffic::Subject;
 use rand::TryRng;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
@@ -31,6 +32,7 @@ use tracing::{Instrument, Span};
 use self::log::Outcome;
 pub use self::log::{AUDIT, Action};
 use self::metrics::{Recorder, RequestKind, SentBytes};
+use self::tap::{CacheResult, Finished, Tap, Tapped};
 use crate::pool::{Client, Permit};
 use crate::problem::Problem;
 use crate::serve::{Connection, ResponseBody};
@@ -74,6 +76,10 @@ pub struct Details {
     sent: SentBytes,
     /// The labels of the request in the metrics.
     pub kind: RequestKind,
+    /// What the statistics count it for.
+    pub counted_for: Option<Subject>,
+    /// What the cache has done with it.
+    pub cache: Option<CacheResult>,
     /// The id of the key that the client has proved.
     key: Option<String>,
     /// The id of a key that the client has named, but that was not accepted.
@@ -167,7 +173,16 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     let mut answer = span.in_scope(|| rendered(answer, &mut details));
     let (status, bytes) = (answer.status().as_u16(), sized(answer.response().body().size()));
     let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
-    span.in_scope(|| log::write(answer.request(), &details, Outcome { method, status, bytes, micros }));
+    details.cache = details.cache.or_else(|| CacheResult::of_file(answer.headers()));
+    span.in_scope(|| log::write(answer.request(), &details, Outcome { method: method.clone(), status, bytes, micros }));
+    let tapped = details.counted_for.and_then(|subject| {
+        let request = answer.request().clone();
+        let tap = request.app_data::<Tap>()?.clone();
+        Some(Tapped {
+            tap,
+            finished: Finished { request, subject, client: address, method, status, bytes: 0, micros, cache: details.cache },
+        })
+    });
     if let Some(recorder) = answer.request().app_data::<Recorder>() {
         recorder.record(details.kind, status, micros);
     }
@@ -182,7 +197,7 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
     let has_capitals = !answer.response().extensions().contains::<LowercaseHeaders>();
     answer.response_mut().head_mut().set_camel_case_headers(has_capitals);
-    Ok(answer.map_body(|_, body| ResponseBody { body, sent: details.sent, request: in_request }))
+    Ok(answer.map_body(|_, body| ResponseBody { body, sent: details.sent, tapped, request: in_request }))
 }
 
 fn sized(size: BodySize) -> Option<u64> {

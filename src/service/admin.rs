@@ -9,6 +9,7 @@
 //! | `invitations` | who belongs to a closed network: invitations, expulsions |
 //! | `secret` | the settings that all nodes of an owner need |
 
+pub mod access_logs;
 mod changes;
 pub mod disks;
 mod invitations;

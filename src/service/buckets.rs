@@ -26,12 +26,14 @@ use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, Store as _, StoreError, WallTime};
 use gossip_cdn_schema::buckets::BucketUsageResponse;
 use gossip_cdn_store::{BucketUsage, KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
 use self::config::{check_change, initial_config};
 pub use self::objects::RequiredBucket;
+use crate::admin::access_logs;
 use crate::auth::{Denial, Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::{Blobs, WriteOptions};
@@ -282,6 +284,10 @@ impl Buckets {
         let mut config = bucket.config.clone();
         change(&mut config)?;
         check_change(&bucket.config, &config, self.blobs.barriers.orders_buckets())?;
+        let owner = OwnerSettings::of(&self.store.blob(OwnerSettings::blob(self.owner))?.unwrap_or_default());
+        if owner.access_logs.values().any(|log| log.to == *name) {
+            access_logs::check_target(name, &config)?;
+        }
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
         let incarnation = bucket.incarnation.map_or_else(new_incarnation, Ok)?;
         let settings = BucketSettings { created: Some(bucket.created), ..BucketSettings::new(name, incarnation, config) };

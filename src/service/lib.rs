@@ -50,7 +50,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_blocks::Reader;
-use gossip_cdn_protocol::{NodeId, WallTime};
+use gossip_cdn_protocol::{NodeId, Store as _, WallTime};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_runtime::peers::reports::Reports;
 use gossip_cdn_runtime::peers::{Peers, own_key};
@@ -116,6 +116,16 @@ impl Service {
     /// The network's time or, without that, the time on this node's clock.
     pub fn now(&self) -> WallTime {
         self.driver.now()
+    }
+
+    /// The network's time; `None` if it is unknown. Only this time may make something expire.
+    pub fn reached_time(&self) -> Option<WallTime> {
+        self.driver.reached_time()
+    }
+
+    /// Whether the disk of the data folder has room outside its reserve.
+    pub fn has_room(&self) -> bool {
+        self.store.has_room(0)
     }
 
     /// The time on this node's own clock, if that is known to be more than a second off.

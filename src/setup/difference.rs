@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 /// The settings whose values are printed. Any other may be secret, or too long.
-const PRINTED: &str = "bytes compression consistency domains files listable lock max_bytes max_objects max_retention_days max_waiting \
-    may name name_servers networks preset public public_uploads redirect_from tags until versioning";
+const PRINTED: &str = "bytes compression consistency days domains files format listable lock max_bytes max_objects \
+    max_retention_days max_waiting may name name_servers networks preset public public_uploads redirect_from tags to until versioning";
 
 /// The lines so far.
 #[derive(Default)]

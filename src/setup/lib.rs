@@ -23,6 +23,7 @@ use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, Webhook};
 use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_schema::setup::webhooks::WebhookRequest;
+use gossip_cdn_service::admin::access_logs::prepare_target;
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::webhooks::{MAX_WAITING, check_rules};
@@ -63,6 +64,7 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
     setup.keys = kept.map(|(id, (key, _))| (id, keys::describe(&key))).collect();
     let settings = service.owner_settings()?;
     setup.dns = settings.domains;
+    setup.access_logs = settings.access_logs;
     for (name, webhook) in settings.webhooks {
         let url = if is_plain(&webhook.url) { &webhook.url } else { HIDDEN }.to_owned();
         setup.webhooks.insert(name, WebhookRequest { url, token: None, secret: None, ..describe_webhook(&webhook) });
@@ -184,6 +186,7 @@ impl<'a> Plan<'a> {
         let mut after = before.clone();
         self.change_settings(&mut after)?;
         self.difference.add_all("domain", &before.domains, &after.domains);
+        self.difference.add_all("access log", &before.access_logs, &after.access_logs);
         for (name, webhook) in after.webhooks.clone() {
             let is_removed = self.prunes && !self.setup.webhooks.contains_key(&name);
             self.difference.add(
@@ -203,9 +206,13 @@ impl<'a> Plan<'a> {
     fn change_settings(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
         if self.prunes {
             settings.domains.clear();
+            settings.access_logs.clear();
         }
         settings.domains.extend(self.setup.dns.clone());
         gossip_cdn_dns::settings::check(self.service, settings)?;
+        for (name, log) in &self.setup.access_logs {
+            self.service.add_access_log(settings, name, log).map_err(|error| in_entry("access log", name, error))?;
+        }
         self.set_webhooks(settings)
     }
 
@@ -222,7 +229,8 @@ impl<'a> Plan<'a> {
     async fn plan_buckets(&mut self, settings: &OwnerSettings) -> Result<(), Error> {
         let present =
             BTreeMap::from_iter(self.service.buckets.list("", "", usize::MAX)?.into_iter().map(|bucket| (bucket.name, bucket.config)));
-        let declared = self.setup.buckets.keys().chain(self.setup.sites.keys());
+        let logged = self.setup.access_logs.iter().flat_map(|(name, log)| [name, &log.to]);
+        let declared = self.setup.buckets.keys().chain(self.setup.sites.keys()).chain(logged);
         for name in BTreeSet::from_iter(declared.chain(present.keys().filter(|_| self.prunes)).cloned()) {
             self.plan_bucket(&name, present.get(&name), settings).await.map_err(|error| in_entry("bucket", &name, error))?;
         }
@@ -251,6 +259,9 @@ impl<'a> Plan<'a> {
             buckets::configure(name, wanted, self.prunes, config)?;
         }
         config.site = self.setup.sites.get(name).cloned().or(config.site.take().filter(|_| !self.prunes));
+        for (source, log) in self.setup.access_logs.iter().filter(|(_, log)| log.to == name) {
+            prepare_target(config, source, log)?;
+        }
         Ok(())
     }
 }

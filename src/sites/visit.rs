@@ -81,7 +81,7 @@ impl<F: Files> Visit<'_, F> {
             answer = answer.set_body(BoxBody::new(body::None::new()));
         }
         let answer = self.worker.compress(request, answer).await;
-        metrics::count_for_site(request, &self.name.domain, &answer);
+        metrics::count_for_site(request, &self.name.domain);
         if request.version() == Version::HTTP_2 { answer.map_body(|_, body| pacing::paced(body)) } else { answer }
     }
 

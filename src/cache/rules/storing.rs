@@ -2,6 +2,7 @@
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
+use gossip_cdn_schema::site::misses::MissReason;
 
 use super::context::Identity;
 use super::fields::{Directives, items, joined};
@@ -22,31 +23,41 @@ pub(crate) fn may_store(head: &Head, request: &HeaderMap) -> bool {
     obstacle(head, request).is_none()
 }
 
-/// Why it may not.
-pub(crate) fn obstacle(head: &Head, request: &HeaderMap) -> Option<&'static str> {
-    let Head { status, headers, directives, context, .. } = head;
+/// Why it may not: for the statistics, and in words.
+pub(crate) fn obstacle(head: &Head, request: &HeaderMap) -> Option<(MissReason, &'static str)> {
+    obstacle_with_status(head.status, head, request)
+}
+
+/// The same if the response had that status.
+pub(crate) fn obstacle_with_status(status: StatusCode, head: &Head, request: &HeaderMap) -> Option<(MissReason, &'static str)> {
+    let Head { headers, directives, context, .. } = head;
     let is_allowed = if directives.must_understand { status.canonical_reason().is_some() } else { !directives.no_store };
     Some(if matches!(status.as_u16(), ..200 | 206 | 304 | 412 | 416) {
-        "its status answers the request's conditions or range, and says nothing about the URL"
+        (MissReason::Request, "its status answers the request's conditions or range, and says nothing about the URL")
     } else if !is_allowed || directives.private {
-        "it has Cache-Control: private or no-store"
+        (MissReason::Private, "it has Cache-Control: private or no-store")
     } else if headers.contains_key(header::SET_COOKIE) {
-        "it has Set-Cookie"
+        (MissReason::SetCookie, "it has Set-Cookie")
     } else if forbids_storing(request) {
-        "the request has Cache-Control: no-store"
+        (MissReason::Request, "the request has Cache-Control: no-store")
     } else if has_misspelt_variant(headers, request) {
-        "the request spells a header in Vary differently"
+        (MissReason::Unstorable, "the request spells a header in Vary differently")
     } else if context.has_credentials() && !may_store_despite_credentials(head) {
-        "the request has Cookie or Authorization; a rule with private_cookies can say which cookies matter"
+        (MissReason::Credentials, "the request has Cookie or Authorization; a rule with private_cookies can say which cookies matter")
     } else if !head.has_lifetime() && !may_store_without_lifetime(head) {
         match context.is_anonymous() {
-            true => "it has no lifetime; a rule can give one to a 200, 301 or 404 without Cache-Control and Expires",
-            false => "it has no lifetime, and the request has a header that may identify the visitor; see anonymous_headers",
+            true => {
+                (MissReason::NoLifetime, "it has no lifetime; a rule can give one to a 200, 301 or 404 without Cache-Control and Expires")
+            }
+            false => (
+                MissReason::UnknownHeader,
+                "it has no lifetime, and the request has a header that may identify the visitor; see anonymous_headers",
+            ),
         }
     } else if varying(headers).iter().any(|name| name == "*" || name.parse::<header::HeaderName>().is_err()) {
-        "its Vary header has a * or is malformed"
+        (MissReason::Unstorable, "its Vary header has a * or is malformed")
     } else if groups(headers).is_none_or(|groups| groups.len() > MAX_GROUPS) {
-        "its groups are malformed, or too many"
+        (MissReason::Unstorable, "its groups are malformed, or too many")
     } else {
         return None;
     })

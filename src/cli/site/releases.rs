@@ -8,7 +8,7 @@ use gossip_cdn_client::publish::{Build, Dialect, Publication, Published};
 use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::admin::RolloutResponse;
-use gossip_cdn_schema::site::traffic::SitesResponse;
+use gossip_cdn_schema::site::admin::SitesResponse;
 use gossip_cdn_schema::site::{Release, Series, is_preview_name};
 use gossip_cdn_schema::time::rfc3339;
 

@@ -259,6 +259,9 @@ pub struct NodeArgs {
     /// Threads that serve HTTP [default: one for each processor]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_WORKERS", help_heading = "Limits")]
     pub(super) workers: Option<usize>,
+    /// Keep no statistics for `gossip-cdn traffic` and the console
+    #[arg(long, env = "GOSSIP_CDN_NO_STATISTICS", value_parser = BoolishValueParser::new(), help_heading = "Logging")]
+    pub(super) no_statistics: bool,
     /// Format of the log on standard error [default: pretty]
     #[arg(long, value_name = "FORMAT", env = "GOSSIP_CDN_LOG_FORMAT", help_heading = "Logging")]
     pub(super) log_format: Option<LogFormat>,

@@ -27,6 +27,7 @@ use gossip_cdn_service::network::is_answering;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_sites::Sites;
 use gossip_cdn_store::DamageCounts;
+use gossip_cdn_traffic::Traffic;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -46,7 +47,7 @@ pub(crate) async fn metrics(
     service: Data<Service>,
     state: Data<State>,
     sites: Data<Sites>,
-    dns: Data<Dns>,
+    (dns, traffic): (Data<Dns>, Data<Traffic>),
 ) -> Result<HttpResponse, HttpError> {
     let snapshot = service.snapshot().await?;
     let NodeSnapshot { status, placement, store, .. } = &snapshot;
@@ -56,6 +57,7 @@ pub(crate) async fn metrics(
     register_gauges(&mut registry, &[("ready", "1 while /readyz reports that this node can serve requests", is_ready.into())]);
     state.requests.register(&mut registry);
     dns.register(&mut registry);
+    traffic.register(&mut registry);
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
     super::webhooks::register(&mut registry, &service.webhook_queues()?);

@@ -8,8 +8,7 @@ use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::headers::essence;
-use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse};
-use gossip_cdn_schema::site::traffic::{SiteResponse, SitesResponse};
+use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse};
 use gossip_cdn_server::guard::{Guards, host_name};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
@@ -25,7 +24,7 @@ use crate::blobs::upload::content_type;
 use crate::body::{self, JsonBody};
 use crate::errors::HttpError;
 use crate::syntax::accept;
-use crate::{NO_STORE, State, auth};
+use crate::{NO_STORE, auth};
 
 /// The largest site file, in bytes. It may have many comments.
 const MAX_FILE: usize = 256 << 10;
@@ -67,17 +66,16 @@ pub(crate) struct RolloutQuery {
     preview: Option<String>,
 }
 
-/// Lists the host names of all sites, with their traffic of the last hour at this node.
+/// Lists the host names of all sites.
 #[utoipa::path(tag = "sites", responses((status = 200, description = "The host names", body = SitesResponse)))]
 #[get("/-/sites")]
-pub(crate) async fn sites(_may: MayRead, service: Data<Service>, state: Data<State>) -> HttpResponse {
+pub(crate) async fn sites(_may: MayRead, service: Data<Service>) -> HttpResponse {
     let mut listed = Vec::new();
     for (name, record) in service.sites.by_domain() {
         let settings = &record.settings;
         let redirects_to = settings.main_domain().filter(|_| settings.redirect_from.contains(&name)).map(str::to_owned);
         let is_served = redirects_to.is_none();
         listed.push(SiteResponse {
-            minutes: state.requests.traffic(&name),
             name,
             site: record.name.clone(),
             redirects_to,

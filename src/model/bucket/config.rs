@@ -132,6 +132,11 @@ impl BucketConfig {
         self.site.as_ref().is_some_and(|site| site.files == FileSource::Releases)
     }
 
+    /// Whether its settings show any of it to everybody, or would without the public access block.
+    pub fn is_published(&self) -> bool {
+        !self.public.is_empty() || self.policy.is_some() || self.site.is_some()
+    }
+
     /// Whether an import into it has begun, and not ended.
     pub fn is_importing(&self) -> bool {
         self.import.as_ref().is_some_and(|import| import.is_running)

@@ -9,6 +9,7 @@ use crate::bucket::events::{BucketEvent, is_webhook_name};
 use crate::grant::Secret;
 use crate::ids::{BlobId, NodeId};
 use crate::owner::OwnerId;
+use crate::owner::access_log::AccessLog;
 use crate::owner::dns::DomainSettings;
 use crate::record::Record;
 use crate::record::json::is_default;
@@ -39,6 +40,9 @@ pub struct OwnerSettings {
     /// The nodes that the operator has taken out of the name servers' answers.
     #[serde(skip_serializing_if = "is_default")]
     pub withheld: BTreeSet<NodeId>,
+    /// The access logs, by the names of their sites and buckets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access_logs: BTreeMap<String, AccessLog>,
 }
 
 /// A receiver of bucket events.
@@ -105,6 +109,7 @@ impl OwnerSettings {
                 merged.webhooks.extend(settings.webhooks.clone());
                 merged.domains.extend(settings.domains.clone());
                 merged.withheld.extend(&settings.withheld);
+                merged.access_logs.extend(settings.access_logs.clone());
                 merged.applied.retain(|file| !settings.applied.contains(file));
                 merged.applied.extend(&settings.applied);
             }

@@ -41,3 +41,25 @@ pub struct ExplainResponse {
     /// For an origin: how the request is sent, what the origin has answered now, and why that is or is not stored.
     pub caching: Vec<String>,
 }
+
+/// The sites and the cached web servers of a node.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct SitesResponse {
+    /// One entry for each host name, sorted by name.
+    pub sites: Vec<SiteResponse>,
+}
+
+/// A host name, and what the node serves under it.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct SiteResponse {
+    /// The host name. One that starts with `*.` stands for the previews of a site.
+    pub name: String,
+    /// The site that has it.
+    pub site: String,
+    /// The host name to which it redirects, if it does.
+    pub redirects_to: Option<String>,
+    /// The bucket that is served, or null if the first page comes from an origin.
+    pub bucket: Option<String>,
+    /// The base URL of the site's first origin, or null if it has none.
+    pub origin: Option<String>,
+}

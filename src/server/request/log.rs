@@ -60,7 +60,7 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
     if path.starts_with("/gossip/") || matches!(path, "/join" | "/healthz" | "/readyz" | "/metrics") {
         log!(module_path!(), Level::DEBUG, bytes, micros, "answered");
     } else {
-        log!(module_path!(), Level::INFO, bytes, micros, "answered");
+        log!(module_path!(), Level::INFO, bytes, micros, cache = details.cache.map(|cache| cache.name), "answered");
     }
     let subject = details.subject.as_deref();
     // The command line sends this request to find out whether it needs a key.

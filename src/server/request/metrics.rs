@@ -10,16 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_schema::site::traffic::{MINUTES, Minute};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use tokio::time::Instant;
 
 use super::note;
-use super::traffic::Traffic;
 use crate::exposition::{Labels, Samples};
 use crate::serve::Connection;
 
@@ -57,16 +54,9 @@ impl Default for RequestKind {
 }
 
 /// The counts of all workers of a server.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct RequestMetrics {
     shared: Arc<Mutex<Shared>>,
-    started: Instant,
-}
-
-impl Default for RequestMetrics {
-    fn default() -> Self {
-        Self { shared: Arc::default(), started: Instant::now() }
-    }
 }
 
 #[derive(Debug, Default)]
@@ -88,8 +78,8 @@ struct Tables {
     /// By kind and status.
     requests: BTreeMap<(RequestKind, u16), Durations>,
     buckets: BTreeMap<String, BucketBytes>,
-    /// All bytes sent, and the recent traffic, by the host names in the node's configuration.
-    sites: BTreeMap<String, (Counter, Traffic)>,
+    /// The bytes sent, by the host names in the node's configuration.
+    sites: BTreeMap<String, Counter>,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -109,12 +99,12 @@ struct Durations {
 #[derive(Debug, Default)]
 pub(crate) struct SentBytes {
     bucket: Option<Counter>,
-    site: Option<[Counter; 2]>,
+    site: Option<Counter>,
 }
 
 impl SentBytes {
     pub(crate) fn add(&self, bytes: usize) {
-        for counter in self.bucket.iter().chain(self.site.iter().flatten()) {
+        for counter in self.bucket.iter().chain(&self.site) {
             counter.inc_by(bytes as u64);
         }
     }
@@ -128,15 +118,11 @@ pub fn count_for_bucket(request: &HttpRequest, status: StatusCode, bucket: &str)
     note(request, |details| details.sent.bucket = Some(sent));
 }
 
-/// Counts a response and its body for a site. The name must come from the node's configuration.
-pub fn count_for_site(request: &HttpRequest, site: &str, response: &HttpResponse) {
+/// Counts the body of a response for a site. The name must come from the node's configuration.
+pub fn count_for_site(request: &HttpRequest, site: &str) {
     let Some(recorder) = request.app_data::<Recorder>() else { return };
     let mut tables = recorder.tables.lock();
-    let (total, traffic) = match tables.sites.get_mut(site) {
-        Some(counts) => counts,
-        None => tables.sites.entry(site.to_owned()).or_default(),
-    };
-    let sent = [total.clone(), traffic.count(recorder.all.minute(), response.headers())];
+    let sent = tables.sites.get(site).cloned().unwrap_or_else(|| tables.sites.entry(site.to_owned()).or_default().clone());
     note(request, |details| details.sent.site = Some(sent));
 }
 
@@ -186,19 +172,8 @@ impl RequestMetrics {
         registry.register("bucket_received_bytes", "Bytes in the bodies of successful requests, by bucket", received);
         let sent = self.sum("bucket", |tables| tables.buckets.iter().map(|(name, bytes)| (name, &bytes.sent)).collect());
         registry.register("bucket_sent_bytes", "Bytes sent in the bodies of successful responses, by bucket", sent);
-        let sent = self.sum("site", |tables| tables.sites.iter().map(|(name, (sent, _))| (name, sent)).collect());
+        let sent = self.sum("site", |tables| tables.sites.iter().collect());
         registry.register("site_sent_bytes", "Bytes sent in the bodies of all responses, by the host name of the site", sent);
-    }
-
-    /// The traffic of a site in each of the last [`MINUTES`] minutes, the oldest first.
-    pub fn traffic(&self, site: &str) -> Vec<Minute> {
-        let (mut sums, now) = (vec![Minute::default(); MINUTES], self.minute());
-        self.visit(|tables| tables.sites.get(site).into_iter().for_each(|(_, traffic)| traffic.add_to(&mut sums, now)));
-        sums
-    }
-
-    fn minute(&self) -> u64 {
-        self.started.elapsed().as_secs() / 60
     }
 
     /// Visits the tables of each worker. The shared lock is released first, because a worker takes it after its own.

@@ -31,6 +31,7 @@ use super::read_ahead::ReadAhead;
 use super::{HEAD_TIMEOUT, KEEP_ALIVE};
 use crate::pool::{Client, Permit};
 use crate::request::metrics::SentBytes;
+use crate::request::tap::Tapped;
 
 /// How long a connection may be outside a request. The timers of actix-web normally expire earlier, but they miss some
 /// states, such as a chunked body that continues after its response.
@@ -222,6 +223,7 @@ impl Drop for InRequest {
 pub struct ResponseBody<B> {
     pub(crate) body: B,
     pub(crate) sent: SentBytes,
+    pub(crate) tapped: Option<Tapped>,
     pub(crate) request: Option<InRequest>,
 }
 
@@ -233,10 +235,13 @@ impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
     }
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        let Self { body, sent, request } = self.get_mut();
+        let Self { body, sent, tapped, request } = self.get_mut();
         let next = Pin::new(body).poll_next(context);
         let length = if let Poll::Ready(Some(Ok(chunk))) = &next { chunk.len() } else { 0 };
         sent.add(length);
+        if let Some(tapped) = tapped {
+            tapped.on_sent(length);
+        }
         request.iter_mut().for_each(|request| request.on_poll(length > 0));
         next
     }

@@ -1,0 +1,62 @@
+//! Where the requests for a site or a bucket are logged.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::bucket::lifecycle::{Lifecycle, Rule};
+
+/// For how many days a log is kept by default.
+pub const DEFAULT_DAYS: u32 = 30;
+
+/// The access log of the site and the bucket of one name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AccessLog {
+    /// The bucket that gets its files.
+    pub to: String,
+    /// The format of their lines.
+    #[serde(default)]
+    pub format: LineFormat,
+    /// After how many days a file expires.
+    #[serde(default = "default_days")]
+    pub days: u32,
+}
+
+/// The format of an access log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LineFormat {
+    /// One JSON object on each line.
+    #[default]
+    Json,
+    /// The combined format of Apache and nginx.
+    Combined,
+}
+
+fn default_days() -> u32 {
+    DEFAULT_DAYS
+}
+
+impl AccessLog {
+    /// The folder that has the log of that name.
+    pub fn folder(name: &str) -> String {
+        format!("access-logs/{name}/")
+    }
+
+    /// Adds or updates the rule by which the log of that name expires.
+    pub fn add_rule(&self, name: &str, lifecycle: &mut Lifecycle) {
+        let rule = Rule {
+            id: format!("access-log-{name}"),
+            prefix: Some(Self::folder(name)),
+            days: Some(self.days),
+            noncurrent_days: Some(1),
+            ..Rule::default()
+        };
+        let rules = Arc::make_mut(&mut lifecycle.0);
+        match rules.iter_mut().find(|old| old.id == rule.id) {
+            Some(old) => *old = rule,
+            None => rules.push(rule),
+        }
+    }
+}

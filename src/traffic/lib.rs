@@ -1,0 +1,104 @@
+//! The statistics and the access logs of sites and buckets (proposal 0069).
+//!
+//! ```text
+//! finished request --> its worker's summaries --> this node's database --> merged with those of the other nodes
+//!                  +-> batches --> files in a bucket
+//!                  +-> the lines that a tail waits for
+//! ```
+//!
+//! A visitor never waits for any of this, and the memory of each part has a bound.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `recorder`, `redaction`, `variants` | counting a request; what is kept of it; URLs that differ in one parameter |
+//! | `summary`, `top` | counts that can be merged; the most frequent values |
+//! | `periods`, `statistics`, `database` | minutes, hours and days; what is not saved yet; the file |
+//! | `report`, `tail`, `fan_out` | the answers for the whole network |
+//! | `logs` | the access logs |
+
+mod database;
+mod fan_out;
+mod logs;
+mod periods;
+mod recorder;
+mod redaction;
+mod report;
+mod statistics;
+mod summary;
+mod tail;
+mod top;
+mod variants;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_schema::site::traffic::Subject;
+use gossip_cdn_service::Service;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+
+use self::logs::Logs;
+pub use self::report::{NodeReport, ReportQuestion};
+use self::statistics::Statistics;
+use self::tail::Tails;
+pub use self::tail::{NodeTail, TailQuestion};
+use self::variants::Variants;
+
+/// The traffic of a node, which all its threads share.
+pub struct Traffic {
+    /// `None` if the operator has turned them off.
+    statistics: Option<Statistics>,
+    variants: Variants,
+    tails: Tails,
+    logs: Logs,
+    dropped_lines: Counter,
+}
+
+impl Traffic {
+    /// The traffic of a node that keeps its statistics in that folder, or keeps none. The file is opened on first use.
+    pub fn new(folder: Option<&Path>) -> Arc<Self> {
+        Arc::new(Self {
+            statistics: folder.map(|folder| Statistics::new(folder.join("traffic.redb"))),
+            variants: Variants::default(),
+            tails: Tails::default(),
+            logs: Logs::default(),
+            dropped_lines: Counter::default(),
+        })
+    }
+
+    /// Counts a response of a site's origin, whose headers took so long.
+    pub fn count_origin(&self, site: &str, now: WallTime, latency: Duration) {
+        if let Some(statistics) = &self.statistics {
+            statistics.update(&Subject::Site(site.to_owned()), now, |summary| summary.count_origin(latency));
+        }
+    }
+
+    /// Adds the counter of lost log lines to a registry.
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register("access_log_dropped_lines", "Lines of access logs that could not be stored in time", self.dropped_lines.clone());
+    }
+
+    /// Saves the statistics at intervals. Never returns, unless they are off.
+    pub async fn keep_statistics(&self, service: &Service) {
+        if let Some(statistics) = &self.statistics {
+            statistics.run(service).await;
+        }
+    }
+
+    /// Saves the statistics for the last time, and counts the log lines that are still waiting as lost.
+    pub async fn close(&self, service: &Service) {
+        self.abandon_logs(service.now());
+        if let Some(statistics) = &self.statistics {
+            statistics.close().await;
+        }
+    }
+
+    fn count_dropped(&self, subject: &Subject, now: WallTime, lines: u64) {
+        self.dropped_lines.inc_by(lines);
+        if let Some(statistics) = &self.statistics {
+            statistics.update(subject, now, |summary| summary.dropped_log_lines += lines);
+        }
+    }
+}
