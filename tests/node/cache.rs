@@ -12,3 +12,4 @@ mod ranges;
 mod requests;
 mod rules;
 mod sharing;
+mod traffic;
