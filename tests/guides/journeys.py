@@ -22,6 +22,7 @@ class Guide:
     def __init__(self, name, internet):
         text = (REPOSITORY / f"docs/guides/{name}.md").read_text()
         self.blocks = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
+        self.records = [block.splitlines() for block in re.findall(r"^```text\n(.*?)^```", text, re.M | re.S)]
         self.position = 0
         self.internet = internet
 
@@ -230,19 +231,26 @@ def cdn(guide, internet):
     assert len(answers) == 6 and all("hit" in answer for answer in answers[1::2]), answers
     assert log.read_text().count("style.css") == 1, log.read_text()
 
-    internet.point("www.example.org", 1, 2, 3)
-    internet.point("cdn.example.org", 1, 2, 3)
+    delegation, switch = guide.records
+    printed = guide.next()
+    for record in delegation + switch:
+        find(re.escape(" ".join(record.split())), printed)
+    internet.dns.publish(*delegation)
     guide.next()
     guide.next()
+    internet.dns.publish(*switch)
+    eventually(lambda: find(r"(yes +yes\n.*){3}", guide.run(guide.position)))
+    guide.next()
+    expect(nodes[0], "gossip-cdn doctor", r"^fine +dns", 30)
     # The guide has only asked for the headers over HTTPS, which stores nothing.
-    computer.sh("curl -fsS https://www.example.org/style.css")
+    each_node_serves("old")
     style.write_text("changed")
     each_node_serves("old")
     find("3 of 3 nodes", guide.next())
     # The checks of the test come last, so that they do not raise the hit rate.
     guide.next()
     output = guide.next()
-    find(r"www/app\.hit_rate +0\.[5-9]", output)
+    find(r"at 3 of 3 nodes(.|\n)*^hit rate +[5-9]\d", output)
     each_node_serves("changed")
     eventually(lambda: computer.sh(f"curl -fsS -u {key(output)} https://cdn.example.org/status"))
 

@@ -11,6 +11,8 @@ import subprocess
 import time
 from pathlib import Path
 
+from internet import RESOLVER, Dns
+
 # Where the machines see the files that the test shares with them.
 SHARED = "/mnt/shared"
 
@@ -60,8 +62,8 @@ class Internet:
         (folder / "pebble.json").write_text(json.dumps({"pebble": {
             "listenAddress": ":14000", "managementListenAddress": ":15000", "tlsPort": 443,
             "certificate": "pebble.pem", "privateKey": "pebble.key"}}))
-        self.serve("dns", "pebble-challtestsrv -dns01=:53 -defaultIPv4= -defaultIPv6= -http01= -https01= -tlsalpn01=")
-        self.serve("pebble", "PEBBLE_VA_NOSLEEP=1 pebble -config pebble.json -dnsserver 127.0.0.1:53")
+        self.dns = Dns(folder)
+        self.serve("pebble", f"PEBBLE_VA_NOSLEEP=1 pebble -config pebble.json -dnsserver {RESOLVER}:53")
         root = eventually(lambda: sh("curl -fsk --noproxy '*' https://127.0.0.1:15000/roots/0"))
         self.authorities = root + (folder / "pebble.pem").read_text()
 
@@ -72,9 +74,7 @@ class Internet:
 
     def point(self, name, *hosts):
         """Replaces the address records of a name. A host is the last number of its address."""
-        record = json.dumps({"host": name, "addresses": [f"{self.prefix}.{host}" for host in hosts]})
-        for action in ["clear-a", "add-a"]:
-            sh(f"curl -fs --noproxy '*' -d '{record}' http://127.0.0.1:8055/{action}")
+        self.dns.publish(*(f"{name}. A {self.prefix}.{host}" for host in hosts))
 
     def plug(self, namespace, host):
         sh(f"""ip netns add {namespace}
@@ -130,7 +130,7 @@ class Machine:
             openssl rand -hex 16 > etc/machine-id
             echo {name} > etc/hostname
             echo '127.0.0.1 localhost' > etc/hosts
-            echo 'nameserver {internet.address}' > etc/resolv.conf
+            echo 'nameserver {RESOLVER}' > etc/resolv.conf
             cat >> etc/ssl/certs/ca-certificates.crt
             cp {internet.shared}/*.deb home/guide/""", stdin=internet.authorities)
         join = "".join(f"echo $$ > {cgroup}/cgroup.procs; " for cgroup in cgroups)
