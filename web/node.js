@@ -18,16 +18,24 @@ import { networkView } from './network/network.js';
 import { problem, whileUnreachable } from './notices.js';
 import { may, setPermissions } from './rights.js';
 import { account, signInView } from './signin.js';
-import { sitesView } from './sites.js';
-import { conflicts, files, general, keys, messages, network, risk, sites } from './texts.js';
+import { conflicts, files, general, keys, messages, network, overview, risk, sites } from './texts.js';
+
+/** A view in `traffic/`. Those need the library for graphs, so they are loaded only when one is opened. */
+const onDemand = (module, view) => (where, ...parts) => {
+  let stop = () => { stop = null; };
+  import(`./traffic/${module}.js`).then((views) => { stop &&= views[view](where, ...parts); }, (error) => stop && show(where, problem(error, () => location.reload())));
+  return () => stop?.();
+};
 
 /** The views, by the first part of their address. The other parts are their arguments. `tab` is the view that they lie below. */
 const VIEWS = new Map(Object.entries({
-  '': { title: files.title, draw: homeView },
-  buckets: { title: files.title, tab: '', draw: (place, name, ...folders) => (name ? folderView(place, name, ...folders) : homeView(place)) },
-  blob: { title: files.title, tab: '', draw: (place, id) => (isId(id) ? fileView(place, id) : homeView(place)) },
-  'at-risk': { title: risk.title, tab: '', right: 'read', draw: riskView },
-  sites: { title: sites.title, right: 'read', draw: sitesView },
+  '': { title: overview.title, right: 'read', draw: onDemand('overview', 'overviewView') },
+  traffic: { title: overview.title, tab: '', draw: onDemand('sites', 'bucketView') },
+  files: { title: files.title, draw: homeView },
+  buckets: { title: files.title, tab: 'files', draw: (place, name, ...folders) => (name ? folderView(place, name, ...folders) : homeView(place)) },
+  blob: { title: files.title, tab: 'files', draw: (place, id) => (isId(id) ? fileView(place, id) : homeView(place)) },
+  'at-risk': { title: risk.title, tab: 'files', right: 'read', draw: riskView },
+  sites: { title: sites.title, right: 'read', draw: onDemand('sites', 'sitesView') },
   keys: { title: keys.title, right: 'admin', draw: keysView },
   network: { title: network.title, right: 'read', draw: networkView },
   messages: { title: messages.title, tab: 'network', right: 'read', draw: messagesView },
@@ -55,7 +63,7 @@ function go() {
   shown = location.hash;
   leave();
   place.replaceChildren();
-  const name = isAllowed(wanted) ? wanted : '';
+  const name = [wanted, '', 'files'].find(isAllowed);
   const view = VIEWS.get(name);
   for (const [tab, link] of TABS) link.ariaCurrent = tab === (view.tab ?? name) ? 'page' : null;
   document.title = `${view.title} · Gossip CDN`;

@@ -2,7 +2,7 @@
 
 import { brief, count, size, span } from './format.js';
 
-const plural = (number, one, many) => `${count(number)} ${number === 1 ? one : many}`;
+export const plural = (number, one, many) => `${count(number)} ${number === 1 ? one : many}`;
 
 export const state = { alive: 'alive', suspect: 'suspect', dead: 'dead', left: 'left', forgotten: 'forgotten' };
 
@@ -126,16 +126,9 @@ export const risk = {
   none: 'All files have their copies.', copies: (number) => (number ? count(number) : 'none'), more: '“gossip-cdn ls --at-risk” lists all of them.',
 };
 
-export const sites = {
-  title: 'Sites', lead: 'The host names that this node serves, with its own traffic in the last hour.',
-  none: 'No sites yet.',
-  first: [['Publish a site', 'gossip-cdn publish dist/ blog --domain www.example.org'], ['Cache a server', 'gossip-cdn site create shop --domain shop.example.org --origin https://origin.example.org']],
-  serves: 'Serves the bucket', caches: (origin) => `Caches ${origin}`, redirects: (name) => `Redirects to ${name}`,
-  requests: 'Requests', sent: 'Sent', hitRate: 'Hit rate',
-  release: (number, original) => `Release ${number}${original ? `, a rollback to ${original}` : ''}`, live: 'live', rollBack: 'Roll back',
-  path: 'Path or URL', below: 'Include everything with this prefix', purge: 'Purge',
-  purged: (confirmed, others) => `Purged at ${confirmed} of ${plural(confirmed + others.length, 'node', 'nodes')}.${others.length ? ` Not confirmed by ${others.join(', ')}.` : ''}`,
-};
+export const overview = { title: 'Overview' };
+
+export const sites = { title: 'Sites' };
 
 export const keys = {
   title: 'Keys', lead: 'An access key works on all your nodes: in S3 clients, with curl, on the command line and on this page.',

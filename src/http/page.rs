@@ -3,7 +3,7 @@
 //!
 //! 1. File names and media types are untrusted input, so all text is escaped by [`Text`].
 //! 2. The browser runs only the scripts that are embedded in the binary ([`gossip_cdn_server::page`]). They total less
-//!    than 80 KB as they are sent.
+//!    than 80 KB as they are sent. The views with graphs load up to 32 KB more.
 //! 3. A client without the read right gets a page that reveals nothing about the network.
 
 use std::fmt::Display;
@@ -40,7 +40,8 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "files/versions.js" "format.js" "gallery.js" "icon.svg" "keys.js" "live.js" "network/changes.js" "network/map.js"
     "network/disks.js"
     "network/marks.js" "network/members.js" "network/messages.js" "network/network.js" "network/placement.js" "node.js" "notices.js"
-    "page.css" "rights.js" "signin.js" "sites.js" "texts.js"));
+    "page.css" "rights.js" "signin.js" "texts.js"
+    "traffic/graph.js" "traffic/overview.js" "traffic/panel.js" "traffic/sites.js" "traffic/texts.js" "traffic/uplot.js"));
 
 /// The content for a client that may not read.
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this page, enable \
@@ -180,11 +181,16 @@ mod tests {
 
     /// Most bytes of the page's files as they are sent, which is compressed.
     const BUDGET: usize = 80_000;
+    /// The same for the views with graphs, and their library.
+    const BUDGET_ON_DEMAND: usize = 32_000;
 
     #[test]
     fn the_page_is_small() {
-        let bytes: usize = ASSETS.0.iter().map(|asset| asset.gzipped().len()).sum();
-        assert!(bytes < BUDGET, "{bytes}");
+        for (is_on_demand, budget) in [(false, BUDGET), (true, BUDGET_ON_DEMAND)] {
+            let bytes: usize =
+                ASSETS.0.iter().filter(|asset| asset.is_on_demand() == is_on_demand).map(|asset| asset.gzipped().len()).sum();
+            assert!(bytes < budget, "{bytes}");
+        }
     }
 
     #[test]

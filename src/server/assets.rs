@@ -45,6 +45,11 @@ macro_rules! assets {
 pub struct Assets(pub &'static [Asset]);
 
 impl Asset {
+    /// Whether a page loads it only when a view needs it.
+    pub fn is_on_demand(&self) -> bool {
+        self.name.starts_with("traffic/")
+    }
+
     fn media_type(&self) -> &'static str {
         match self.name.rsplit_once('.').map(|(_, extension)| extension) {
             Some("js") => "text/javascript; charset=utf-8",

@@ -23,7 +23,7 @@ def share_album(host, address, key, album):
         def press(name):
             owner.get_by_role("button", name=name, exact=True).first.click()
 
-        owner.goto(f"https://{host}/")
+        owner.goto(f"https://{host}/#/files")
         for label, value in zip(["Key id", "Secret"], key.split(":")):
             owner.get_by_label(label, exact=True).fill(value)
         press("Sign in")

@@ -27,5 +27,5 @@ export function homeFolder() {
 export function trail(bucket, prefix, isShown) {
   const names = bucket ? [bucket, ...(prefix ? prefix.replace(/\/$/, '').split('/') : [])] : [];
   const step = (name, at) => (isShown && at === names.length - 1 ? tame(name) : h('a', { href: folderLink(bucket, [...names.slice(1, at + 1), ''].join('/')) }, tame(name)));
-  return [h('a', { href: '#/' }, texts.title), ...names.flatMap((name, at) => [h('span', { className: 'soft' }, ' / '), step(name, at)])];
+  return [h('a', { href: '#/files' }, texts.title), ...names.flatMap((name, at) => [h('span', { className: 'soft' }, ' / '), step(name, at)])];
 }

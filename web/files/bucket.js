@@ -24,7 +24,7 @@ export function settings(bucket, done) {
     : button(texts.publish, set('public=true'), texts.publishTitle(bucket.name), bucket.listable ? texts.listText : texts.publishText, texts.publishYes);
   const listing = bucket.listable ? button(texts.unlist, set('listable=false'))
     : button(texts.list, set('listable=true'), texts.listTitle(bucket.name), texts.listText, texts.listYes);
-  const remove = () => ask(`/-/buckets/${bucket.name}`, { method: 'DELETE' }).then(() => { location.hash = '#/'; });
+  const remove = () => ask(`/-/buckets/${bucket.name}`, { method: 'DELETE' }).then(() => { location.hash = '#/files'; });
   return [access, isLocked && (bucket.public || bucket.public_prefixes.length > 0) && listing,
     bucket.keep_versions === 'off' && !bucket.site && button(texts.keepVersions, set('keep_versions=30d')),
     button(texts.remove, remove, texts.removeTitle(bucket.name), texts.removeText, texts.removeYes)];

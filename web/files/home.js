@@ -1,4 +1,4 @@
-// The first view: the buckets, and the files outside buckets.
+// The top of the files: the buckets, and the files outside buckets.
 
 import { ask, credentials, readOrStale } from '../api.js';
 import { h, keepFocus, show } from '../dom.js';

@@ -71,7 +71,7 @@ fn no_view_breaks_a_rule_of_access_light_or_dark_wide_or_narrow() {
     for glass in [(false, false), (false, true), (true, false), (true, true)].map(|(phone, dark)| Glass { phone, dark, plain: false }) {
         let browser = Browser::through(glass);
         let views = [
-            (node.url("/"), "table.blobs", "file-39.txt"),
+            (node.url("/#/files"), "table.blobs", "file-39.txt"),
             (node.url(blob), "pre", "Once upon a time"),
             (node.url("/#/conflicts"), ".conflict", "plan.txt"),
             (node.url("/#/network"), ".members .dead", "dead"),
@@ -88,7 +88,7 @@ fn no_view_breaks_a_rule_of_access_light_or_dark_wide_or_narrow() {
             let beyond = browser.js("return document.documentElement.scrollWidth - document.documentElement.clientWidth", vec![]);
             assert_eq!(beyond, 0, "{url} {glass:?} is wider than its window");
         }
-        browser.go(&node.url("/"));
+        browser.go(&node.url("/#/files"));
         browser.says("label.button", "Upload files");
         browser.js("const data = new DataTransfer(); data.items.add(new File(['x'], 'x.txt')); const input = document.getElementById('files'); input.files = data.files; input.dispatchEvent(new Event('change'))", vec![]);
         browser.says(".result", "Copy link");
@@ -117,7 +117,7 @@ fn no_view_or_dialog_of_a_locked_node_breaks_a_rule_of_access() {
         };
         browser.go(&node.url("/#/sites"));
         sign_in(&browser, ROOT, "");
-        check(".site", "Purge");
+        check("main", "shop.localhost");
         browser.press("Keys");
         check("table", "Revoke");
         browser.press("New key");
@@ -144,17 +144,17 @@ fn no_view_or_dialog_of_a_locked_node_breaks_a_rule_of_access() {
 #[test]
 fn everything_is_reached_by_the_keyboard_and_every_view_is_announced() {
     let network = Network::of(1);
-    let browser = Browser::at(&network.nodes[0].url("/"));
+    let browser = Browser::at(&network.nodes[0].url("/#/files"));
     browser.says("main", "No files yet");
     const TAB: &str = "\u{e004}";
     let mut reached = Vec::new();
-    for _ in 0..12 {
+    for _ in 0..13 {
         browser.type_into("body", TAB);
         let focused =
             browser.js("const on = document.activeElement; return (on.labels?.[0] ?? on).innerText || on.id || on.tagName", vec![]);
         reached.push(focused.as_str().unwrap().trim().to_owned());
     }
-    for wanted in ["Skip to the content", "Files", "Sites", "Keys", "Network", "Upload files", "New bucket", "Search"] {
+    for wanted in ["Skip to the content", "Overview", "Files", "Sites", "Keys", "Network", "Upload files", "New bucket", "Search"] {
         assert!(reached.iter().any(|reached| reached.starts_with(wanted)), "{wanted} is not among {reached:?}");
     }
     browser.press("Network");

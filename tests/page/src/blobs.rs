@@ -7,7 +7,7 @@ use crate::browser::Browser;
 #[test]
 fn a_blob_written_elsewhere_appears_by_itself_and_spreads_before_ones_eyes() {
     let network = Network::of(3);
-    let browser = Browser::at(&network.nodes[0].url("/"));
+    let browser = Browser::at(&network.nodes[0].url("/#/files"));
     browser.says("main", "No files yet");
     let path = network.nodes[1].upload("news.txt", b"heard it?");
     browser.says("table.blobs", "news.txt");
@@ -69,7 +69,7 @@ fn a_blob_is_deleted_after_a_question_and_everywhere() {
 fn several_blobs_are_selected_and_deleted_after_one_question() {
     let node = Node::alone();
     let paths = ["one.txt", "two.txt", "three.txt"].map(|name| node.upload(name, b"x"));
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("table.blobs", "one.txt");
     browser.select("one.txt");
     browser.select("three.txt");
@@ -108,7 +108,7 @@ fn a_replacement_keeps_the_link() {
 fn the_list_is_searched_sorted_and_paged() {
     let node = Node::alone();
     let ids: Vec<String> = (0..60).map(|number| node.upload(&format!("file-{number:02}.txt"), b"x")).collect();
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.eventually("the first page", "document.querySelectorAll('table.blobs tbody tr').length === 50");
     assert!(browser.text("table.blobs tbody tr").contains("file-59.txt"), "newest first");
     browser.press("Show more");

@@ -13,7 +13,7 @@ fn a_file_full_of_scripts_with_a_name_of_markup_runs_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let evil = folder.path().join(SHOWN);
     std::fs::write(&evil, SCRIPT).unwrap();
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.type_into("#files", evil.to_str().unwrap());
     browser.says(".result .name", SHOWN);
     assert!(!browser.is_alarmed());
@@ -50,7 +50,7 @@ fn the_page_can_run_no_script_of_its_own_origin_but_its_modules() {
     let node = Node::alone();
     let sent = node.put_with("/evil.js", &[("content-type", "text/javascript")], b"window.evil = true");
     let path = sent.text().trim().strip_prefix(&node.server.url).unwrap().to_owned();
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("table.blobs", "evil.js");
     let refused = "const name = arguments[0]; try { const script = document.createElement('script'); script.src = name; document.head.append(script); } catch (error) { window.refused = error.name; }";
     browser.js(refused, vec![path.clone().into()]);

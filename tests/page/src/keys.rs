@@ -73,7 +73,7 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
     browser.says(".account", key_id(&key));
     assert!(!browser.js("return JSON.stringify(localStorage)", vec![]).to_string().contains(key.split_once(':').unwrap().1));
     browser.new_tab();
-    browser.go(&node.url("/"));
+    browser.go(&node.url("/#/files"));
     browser.says("main", "No files yet");
     node.revoke(&key);
     browser.js("location.hash = '#/buckets'", vec![]);
@@ -84,7 +84,7 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
 #[test]
 fn private_files_and_folders_are_shown_and_passed_on_with_shared_links() {
     let node = Node::locked_with(&["--public-url", PUBLIC_URL]);
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     sign_in(&browser, ROOT, "");
     uploads_and_shares_a_blob(&browser, &node);
     shares_and_publishes_a_folder(&browser, &node);
@@ -178,7 +178,7 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     for path in ["/app/ada/a.svg", "/app/ada/log-1.svg", "/app/bob/b.svg", "/app/bob/logs/2.svg", "/other/c.svg"] {
         node.write(path, PICTURE.as_bytes());
     }
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     let switch_to = |may: &[&str]| {
         browser.press("Sign out");
         browser.js("history.replaceState(null, '', '/')", vec![]);
@@ -248,7 +248,7 @@ fn a_key_for_one_bucket_is_issued_and_revoked() {
 fn an_open_node_that_other_machines_can_reach_shows_a_warning() {
     let node = Node::alone();
     assert_eq!(node.status()["exposed"], false);
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("main", "No files yet");
     assert_eq!(texts(&browser, "#exposed, .account"), json!([]));
     // This node listens on loopback, so the status of an exposed node is simulated.

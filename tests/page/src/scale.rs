@@ -99,7 +99,7 @@ fn the_list_of_a_hundred_thousand_blobs_opens_and_is_searched() {
     let first = |name: &str| format!("document.querySelector('table.blobs tbody tr')?.innerText.includes({})", json!(name));
     let newest = format!("photo {:06}", BLOBS - 1);
     let opened = (0..5).map(|_| {
-        browser.go(&node.url("/"));
+        browser.go(&node.url("/#/files"));
         browser.eventually(
             "the newest are there",
             &format!("document.querySelectorAll('table.blobs tbody tr').length === 50 && {}", first("the-newest")),

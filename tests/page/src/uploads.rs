@@ -31,7 +31,7 @@ fn a_picked_file_shows_its_progress_and_its_link_works_on_another_node() {
     let folder = tempfile::tempdir().unwrap();
     let bytes = noise(96 << 20, 1);
     let path = file(folder.path(), "large picture.png", &bytes);
-    let browser = Browser::at(&network.nodes[0].url("/"));
+    let browser = Browser::at(&network.nodes[0].url("/#/files"));
     browser.says("label.button", "Upload files");
     browser.js(WATCH, vec![]);
     browser.type_into("#files", path.to_str().unwrap());
@@ -70,7 +70,7 @@ fn several_dropped_files_are_uploaded_and_their_codes_can_be_photographed() {
 #[test]
 fn a_dropped_file_shows_its_progress_too() {
     let node = Node::alone();
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("label.button", "Upload files");
     browser.js(WATCH, vec![]);
     drop_files(&browser, "[new File([new Uint8Array(96 << 20)], 'dropped.bin')]");
@@ -84,7 +84,7 @@ fn a_dropped_file_shows_its_progress_too() {
 #[test]
 fn a_pasted_picture_is_uploaded() {
     let node = Node::alone();
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("label.button", "Upload files");
     browser.js(
         "const data = new DataTransfer(); data.items.add(new File(['pixels'], 'image.png', { type: 'image/png' })); \
@@ -100,7 +100,7 @@ fn an_upload_that_found_nobody_goes_on_when_the_node_is_back() {
     let mut node = Node::alone();
     let folder = tempfile::tempdir().unwrap();
     let path = file(folder.path(), "patient.txt", b"patience");
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("label.button", "Upload files");
     node.server.kill();
     browser.type_into("#files", path.to_str().unwrap());
@@ -116,7 +116,7 @@ fn a_blob_is_seen_to_spread_and_to_wait_for_a_node_that_hangs() {
     let network = Network::of(3);
     let folder = tempfile::tempdir().unwrap();
     let path = file(folder.path(), "slow.txt", b"slow");
-    let browser = Browser::at(&network.nodes[0].url("/"));
+    let browser = Browser::at(&network.nodes[0].url("/#/files"));
     browser.says("label.button", "Upload files");
     network.nodes[2].server.signal("STOP");
     browser.type_into("#files", path.to_str().unwrap());
@@ -132,7 +132,7 @@ fn without_scripts_a_form_uploads_and_links_download() {
     let folder = tempfile::tempdir().unwrap();
     let path = file(folder.path(), "plain & simple.txt", b"no script needed");
     let browser = Browser::through(Glass { plain: true, ..Glass::default() });
-    browser.go(&node.url("/"));
+    browser.go(&node.url("/#/files"));
     browser.reads("h1", "Gossip CDN node");
     browser.type_into("input[type=file]", path.to_str().unwrap());
     browser.press("Upload");
@@ -149,7 +149,7 @@ fn a_large_upload_can_be_cancelled_and_leaves_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("huge.iso");
     std::fs::File::create(&path).unwrap().set_len(500 << 20).unwrap();
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("label.button", "Upload files");
     // On loopback half a gigabyte is uploaded before a driver finds the button, so a script presses it at the first
     // progress.
@@ -170,7 +170,7 @@ fn an_upload_that_is_refused_says_why_and_can_be_tried_again() {
     let node = Node::start(&["--no-bootstrap", "--max-blob", "1KiB"]);
     let folder = tempfile::tempdir().unwrap();
     let path = file(folder.path(), "too large.bin", &noise(5000, 1));
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.type_into("#files", path.to_str().unwrap());
     browser.says(".upload .note", "not uploaded");
     assert!(browser.text(".upload").contains("Try again"));
