@@ -11,7 +11,7 @@
 //!    a pause, the node still takes a certificate that another node has obtained.
 //! 5. After an expulsion, and under a new network secret, every certificate is due at once, and gets a new key.
 //! 6. A preview gets a certificate only while few were issued lately, so that the authority's limit remains for sites.
-//!    It needs none once its wildcard has one, which only DNS-01 can prove.
+//!    It needs none once its wildcard has one, which only DNS-01 can prove, unless that cannot be renewed.
 
 mod calls;
 mod certificates;
@@ -106,7 +106,7 @@ pub(crate) async fn run(certificates: Arc<Certificates>, service: Service, dns: 
             certificates.set_names(names());
             let mut names = certificates.names();
             if names.iter().any(|name| is_wildcard(name)) && service.owner_settings().is_ok_and(|settings| settings.domains.is_empty()) {
-                names.retain(|name| !is_wildcard(name));
+                names.retain(|name| !is_wildcard(name) || certificates.issued(name).is_some());
             }
             for (name, task) in running.extract_if(.., |name, _| has_changed || !names.contains(name)) {
                 task.abort();
@@ -166,7 +166,10 @@ impl Renewer {
                     pause = LONGEST_PAUSE;
                 }
                 tracing::error!(name, valid_until, "cannot get a certificate: {fault}; retrying in {} s", pause.as_secs());
-                self.certificates.change(name, |slot| slot.paused_until = Some(Instant::now() + pause));
+                self.certificates.change(name, |slot| {
+                    slot.paused_until = Some(Instant::now() + pause);
+                    slot.is_overdue = true;
+                });
                 pause = (pause * 4).min(LONGEST_PAUSE);
             } else {
                 tracing::info!(name, valid_until, "got a certificate");
@@ -188,6 +191,12 @@ impl Renewer {
                 return false;
             }
             if !is_provable {
+                if self.certificates.change(&self.name, |slot| std::mem::replace(&mut slot.is_overdue, true)) == Some(false) {
+                    tracing::warn!(
+                        name = self.name,
+                        "the name servers cannot prove this wildcard; `gossip-cdn doctor` says what is missing"
+                    );
+                }
                 sleep(LONGEST_LOOK).await;
                 start = Instant::now();
                 continue;
@@ -223,7 +232,10 @@ impl Renewer {
 
     async fn install(&self, issued: Issued) {
         let pem = issued.pem.clone().into_bytes();
-        self.certificates.change(&self.name, |slot| slot.issued = Some(Arc::new(issued)));
+        self.certificates.change(&self.name, |slot| {
+            slot.issued = Some(Arc::new(issued));
+            slot.is_overdue = false;
+        });
         if let Err(fault) = keep(self.certificates.file(&self.name), pem).await {
             tracing::error!("the new certificate is in use, but could not be saved and will be lost on restart: {fault}");
         }

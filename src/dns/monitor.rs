@@ -98,6 +98,7 @@ impl Dns {
     }
 
     async fn probe_itself(&self, service: &Service, address: SocketAddr) -> Option<Profile> {
+        service.shutdown.on_probe();
         let request = awc::Client::new().get(format!("http://{address}/readyz")).timeout(PROBE_TIMEOUT).force_close();
         let (response, profile) = join(request.send(), self.profile_if_ready(service)).await;
         let obstacle = (!response.ok()?.status().is_success()).then(|| "It is not ready.".to_owned());

@@ -52,6 +52,10 @@ fn data(kind: RecordType, value: &str) -> Result<RData, String> {
     if kind == RecordType::TXT && !value.starts_with('"') {
         return TXT::try_new(value.as_bytes().chunks(MAX_STRING)).map(RData::TXT).map_err(|error| error.to_string());
     }
+    // hickory-proto 0.26.4 reads `\059` as two other bytes, and takes a semicolon outside quotes for a comment.
+    if value.contains('\\') || value.split('"').step_by(2).any(|unquoted| unquoted.contains(';')) {
+        return Err("write its value without backslashes, and a semicolon only within quotes".to_owned());
+    }
     let data = RData::try_from_str(kind, value).map_err(|error| format!("its value is not valid for {kind} ({error})"))?;
     // The parser skips what follows a value.
     let words = |text: &str| text.split_whitespace().count();
@@ -94,6 +98,9 @@ mod tests {
     #[test]
     fn a_doubtful_record_is_refused() {
         for line in ["@", "@ 300 A 192.0.2.1", "@ NS a.example", "a.example. A 192.0.2.1", "@ A 192.0.2.1 192.0.2.2", "@ MX 10 mail"] {
+            assert!(parsed(line).is_err(), "{line}");
+        }
+        for line in ["@ CAA 0 issue ca.example;account=1", r#"@ TXT "a\059b""#] {
             assert!(parsed(line).is_err(), "{line}");
         }
     }

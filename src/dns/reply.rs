@@ -54,11 +54,11 @@ pub(crate) fn respond(packet: &[u8], sender: IpAddr, snapshot: Option<&Snapshot>
         Header::from_bytes(packet).ok().filter(|header| header.metadata.message_type == MessageType::Query)?;
     let mut reply = Reply { message: Message::response(metadata.id, metadata.op_code), max_bytes: MAX_PLAIN.into() };
     reply.message.metadata.recursion_desired = metadata.recursion_desired;
-    let is_small = counts.queries == 1 && counts.answers == 0 && counts.authorities <= 1 && counts.additionals <= 2;
+    let is_small = counts.queries <= 1 && counts.answers == 0 && counts.authorities <= 1 && counts.additionals <= 2;
     let request = (is_small && packet.len() <= usize::from(MAX_DATAGRAM)).then(|| Message::from_vec(packet));
     reply.message.metadata.response_code = match request {
-        _ if metadata.op_code != OpCode::Query => ResponseCode::NotImp,
         Some(Ok(request)) => reply.fill(&request, sender.to_canonical(), snapshot, geography),
+        _ if metadata.op_code != OpCode::Query => ResponseCode::NotImp,
         Some(Err(_)) | None => ResponseCode::FormErr,
     };
     Some(reply)
@@ -81,7 +81,11 @@ impl Reply {
                 }
             }
         }
-        let Some((snapshot, query)) = snapshot.zip(request.queries.first()) else { return ResponseCode::ServFail };
+        if request.metadata.op_code != OpCode::Query {
+            return ResponseCode::NotImp;
+        }
+        let Some(query) = request.queries.first() else { return ResponseCode::FormErr };
+        let Some(snapshot) = snapshot else { return ResponseCode::ServFail };
         // With an empty prefix, a client asks its resolver not to reveal it.
         let revealed = subnet.filter(|range| range.prefix_len() > 0);
         let mut lookup = Lookup { snapshot, geography, query, client: revealed.map_or(sender, |range| range.addr()), scope: 0 };

@@ -22,7 +22,7 @@ pub fn check(service: &Service, settings: &OwnerSettings) -> Result<(), Error> {
     for (name, domain) in &settings.domains {
         Domain::new(name, domain, &[]).map_err(|why| invalid(format!("The domain {name} cannot be used: {why}.")))?;
         if let Some(parent) = settings.domains.keys().find(|parent| name.ends_with(&format!(".{parent}"))) {
-            return Err(invalid(format!("The domain {name} is within {parent}. Keep only one of them.")));
+            return Err(invalid(format!("The domain {name} is within {parent}. Remove the other one first, with `gossip-cdn dns rm`.")));
         }
     }
     Ok(())

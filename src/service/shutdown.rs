@@ -29,6 +29,8 @@ use crate::pools::Pools;
 
 /// Longest wait for load balancers.
 const BALANCERS_TIMEOUT: Duration = Duration::from_secs(12);
+/// The wait for name servers: four rounds of their probes.
+const NAME_SERVERS_WAIT: Duration = Duration::from_secs(8);
 /// Longest wait for requests in progress.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for copies.
@@ -44,6 +46,8 @@ pub struct Shutdown {
     pools: Pools,
     recent: RecentUploads,
     balancers: Arc<Mutex<Balancers>>,
+    /// When a name server last probed this node.
+    probed: Arc<Mutex<Option<Instant>>>,
     has_begun: Arc<AtomicBool>,
 }
 
@@ -56,7 +60,7 @@ impl fmt::Debug for Shutdown {
 impl Shutdown {
     pub(crate) fn new(store: Store, blobs: &Blobs, pools: Pools) -> Self {
         let (driver, recent) = (blobs.driver.clone(), blobs.recent.clone());
-        Self { store, driver, pools, recent, balancers: Arc::default(), has_begun: Arc::default() }
+        Self { store, driver, pools, recent, balancers: Arc::default(), probed: Arc::default(), has_begun: Arc::default() }
     }
 
     /// Whether the node is about to stop.
@@ -67,6 +71,11 @@ impl Shutdown {
     /// Notes that the client at that address was told that this node is ready.
     pub fn on_ready(&self, address: IpAddr) {
         self.balancers.lock().on_check(address, Instant::now());
+    }
+
+    /// Notes that a name server has probed this node.
+    pub fn on_probe(&self) {
+        *self.probed.lock() = Some(Instant::now());
     }
 
     /// Runs the three steps. `end_streams` ends the responses that never end by themselves. When `interrupted`
@@ -93,7 +102,9 @@ impl Shutdown {
 
     async fn leave_balancers(&self) {
         self.has_begun.store(true, Ordering::Relaxed);
-        let wait = self.balancers.lock().time_to_notice(Instant::now()).min(BALANCERS_TIMEOUT);
+        let is_probed = self.probed.lock().is_some_and(|probed| probed.elapsed() < NAME_SERVERS_WAIT);
+        let least = if is_probed { NAME_SERVERS_WAIT } else { Duration::ZERO };
+        let wait = self.balancers.lock().time_to_notice(Instant::now()).clamp(least, BALANCERS_TIMEOUT);
         if !wait.is_zero() {
             tracing::info!("failing /readyz for {wait:.1?}, so that load balancers notice; a second signal ends the wait");
             sleep(wait).await;

@@ -42,7 +42,7 @@ pub struct SetArgs {
     /// Send the clients in a range to the first of these zones that has a ready node; may be given several times
     #[arg(long, value_name = "RANGE=ZONES", value_parser = parse_network)]
     network: Vec<(String, Vec<String>)>,
-    /// Remove a fixed record or a range, as `dns ls` shows it; may be given several times
+    /// Remove a fixed record as `dns ls` shows it, or a range such as 10.1.0.0/16; may be given several times
     #[arg(long, value_name = "TEXT")]
     remove: Vec<String>,
     #[command(flatten)]

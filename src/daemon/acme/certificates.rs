@@ -32,6 +32,8 @@ pub(super) struct Slot {
     pub(super) is_ordering: bool,
     /// After a failed order, the earliest time for the next one.
     pub(super) paused_until: Option<Instant>,
+    /// Whether a certificate is due, and could not be obtained.
+    pub(super) is_overdue: bool,
 }
 
 /// What a node asks another one about a name.
@@ -64,6 +66,10 @@ fn wildcard_of(name: &str) -> String {
 }
 
 impl Slot {
+    fn is_dependable(&self) -> bool {
+        self.issued.is_some() && !self.is_overdue
+    }
+
     fn is_paused(&self) -> bool {
         self.paused_until.is_some_and(|until| Instant::now() < until)
     }
@@ -77,9 +83,9 @@ impl Certificates {
     }
 
     /// Sets the names besides those in the settings. A new one begins with the certificate in its file, if there is one.
-    /// A name gets none of its own while that of its wildcard is valid.
+    /// A name gets none of its own while its wildcard has one that is being kept valid.
     pub(crate) fn set_names(&self, more: Vec<String>) {
-        let is_covered = |name: &str| !is_wildcard(name) && self.has_valid(&wildcard_of(name), crate::wall());
+        let is_covered = |name: &str| !is_wildcard(name) && self.slots.read().get(&wildcard_of(name)).is_some_and(Slot::is_dependable);
         let names: BTreeSet<String> = more.into_iter().filter(|name| !is_covered(name)).chain(self.settings.names.clone()).collect();
         let known = self.names();
         let added: Vec<_> =
@@ -98,7 +104,10 @@ impl Certificates {
     pub(crate) fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         let is_authority = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
         let slots = self.slots.read();
-        let of_name = |name| slots.get(name).or_else(|| slots.get(&wildcard_of(name)).filter(|slot| slot.issued.is_some()));
+        let of_name = |name| match slots.get(name) {
+            Some(own) if is_authority || own.issued.is_some() => Some(own),
+            own => slots.get(&wildcard_of(name)).filter(|slot| slot.issued.is_some()).or(own),
+        };
         let slot = hello.server_name().and_then(of_name).or_else(|| slots.get(self.settings.names.first()?))?;
         if is_authority { slot.proof.clone() } else { slot.issued.as_ref().map(|issued| Arc::clone(&issued.config)) }
     }
@@ -107,7 +116,7 @@ impl Certificates {
     pub(crate) fn expiry(&self) -> Option<WallTime> {
         // Previews work without the certificate of their wildcard.
         let slots = self.slots.read();
-        let needed = slots.iter().filter(|(name, slot)| slot.issued.is_some() || !is_wildcard(name));
+        let needed = slots.iter().filter(|(name, slot)| slot.is_dependable() || !is_wildcard(name));
         needed.map(|(_, slot)| slot.issued.as_ref().map_or(WallTime(0), |issued| issued.until)).min()
     }
 

@@ -6,7 +6,7 @@ use gossip_cdn_dns::{Dns, settings};
 use gossip_cdn_schema::site::dns::{DelegationResponse, DnsResponse, DomainChange};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::{note, sender_of};
+use gossip_cdn_server::request::note;
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{MayAdmin, MayRead};
@@ -83,6 +83,6 @@ pub(crate) async fn stop_withholding(_may: MayAdmin, id: Path<String>, service: 
 /// for a load balancer.
 pub async fn on_probe(request: &HttpRequest) -> Result<HttpResponse, Problem> {
     let (dns, ready, service) = <(Data<Dns>, Data<Ready>, Data<Service>)>::extract(request).await.map_err(Problem::internal)?;
-    service.shutdown.on_ready(sender_of(request).address);
+    service.shutdown.on_probe();
     Ok(HttpResponse::Ok().json(dns.profile(&service, &ready).await.map_err(|error| errors::problem(&error))?))
 }
