@@ -27,9 +27,13 @@ export function graph(lines, format, ticks = DECIMAL_TICKS) {
   const plot = new uPlot({
     width: 300, height: HEIGHT, padding: [10, 16, 0, 0], legend: { show: false }, cursor: { y: false, drag: { x: false } },
     hooks: { setCursor: [showLegend], setData: [showLegend] },
-    scales: { y: { range: (_plot, _least, most) => [0, Math.max(1, most * 1.05)] } },
+    scales: {
+      // The first and the last bar need room too.
+      x: { range: ({ data: [times] }, first, last) => (times.length > 1 ? [2 * first - times[1], last + times[1] - first] : [0, 1]) },
+      y: { range: (_plot, _least, most) => [0, Math.max(1, most * 1.05)] },
+    },
     axes: [
-      { ...axis, size: 26, space: 56, values: (_, times) => times.map((time) => tick(new Date(time * 1000))) },
+      { ...axis, size: 30, gap: 10, space: 56, values: (_, times) => times.map((time) => tick(new Date(time * 1000))) },
       { ...axis, size: 70, incrs: ticks, values: (_, values) => values.map(format) },
     ],
     series: [{}, ...lines.map(({ tint }) => ({ stroke: colour(tint), fill: colour(tint, 'b0'), width: 0, paths: uPlot.paths.bars({ size: [0.8] }), points: { show: false } }))],

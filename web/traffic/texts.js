@@ -26,8 +26,8 @@ export const traffic = {
   requests: 'Requests', sent: 'Sent', hitRate: 'Hit rate', errors: 'Server errors', all: 'All', misses: 'Misses', mean: 'Mean',
   requestsPer: (period) => `Requests per ${period}`, sentPer: (period) => `Sent per ${period}`, latency: 'Latency of the origins',
   graph: (title, peak) => `${title}, at most ${peak}`,
-  reasons: 'Why requests missed the cache', origins: 'Origins', up: 'no failure seen', down: (nodes) => `down at ${nodes.join(', ')}`,
+  reasons: 'Why requests missed the cache', origins: 'Origins', up: 'up', down: (nodes) => `down at ${nodes.join(', ')}`,
   percentiles: (median, p95) => `Half of the responses begin within ${median} ms, and 95% within ${p95} ms.`,
   subjects: 'Sites and buckets', paths: 'Top paths', missed_paths: 'Top misses', referrers: 'Referrers', networks: 'Client networks',
-  statuses: 'Statuses', nodes: 'Nodes', blobs: 'Files by GUID',
+  statuses: 'Statuses', nodes: 'Nodes', blobs: 'Files outside buckets',
 };
