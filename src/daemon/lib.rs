@@ -183,7 +183,6 @@ impl RunningNode {
         // After this, the server only waits for bytes in flight. If the driver has ended, no client waits for it.
         self.driver.conclude().await.ok();
         join_all(self.redirector.iter().chain([&self.server]).map(|server| server.stop(true))).await;
-        drop(tokio::time::timeout(COMMITS, self.traffic.close(&self.service)).await);
         self.tasks.close();
         drop(tokio::time::timeout(COMMITS, self.tasks.wait()).await);
         if self.driver.leave().await.is_ok() {
@@ -191,6 +190,7 @@ impl RunningNode {
             drop(self.ended.await);
         }
         drop(tokio::time::timeout(COMMITS, self.tasks.wait()).await);
+        drop(tokio::time::timeout(COMMITS, self.traffic.close()).await);
         self.store.close();
         let joined = spawn_blocking(move || self.writer.thread.join());
         if !matches!(joined.await, Ok(Ok(()))) {
@@ -457,7 +457,7 @@ fn spawn_name_server(
 
 /// Opens the HTTP cache and the statistics in a data folder.
 async fn open_edge(config: &NodeConfig, data: &Path, store: &Store, dns: Arc<Dns>) -> std::io::Result<Edge> {
-    let traffic = Traffic::new(config.has_statistics.then_some(data));
+    let traffic = Traffic::open(data, config.has_statistics);
     let folder = data.join("cache");
     let store = store.clone();
     let memory = config.cache_bytes / 2;

@@ -7,7 +7,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::keys::split;
-use gossip_cdn_schema::links::is_payload;
+use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::request::metrics::{self, RequestKind};
 use gossip_cdn_server::request::note;
@@ -43,7 +43,7 @@ fn kind_of(request: &HttpRequest) -> RequestKind {
 
 /// Whether a request reads, writes or deletes a file or a folder.
 pub(crate) fn is_for_file(request: &HttpRequest) -> bool {
-    let path = request.path();
+    let path = request.match_info().as_str();
     let names_file = is_payload(path) || split(path).is_some();
     match *request.method() {
         Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS => names_file,
@@ -69,9 +69,15 @@ pub(crate) fn on_file(api: &'static str, method: &Method) -> RequestKind {
 pub(crate) fn note_subject(request: &HttpRequest, service: &Service, key: Option<&KeyPath>) {
     let subject = match key.filter(|path| request.method() != Method::PUT || !path.key.is_empty()) {
         Some(path) => (path.owner == service.buckets.owner).then(|| Subject::Bucket(path.bucket.clone())),
-        None => is_for_file(request).then_some(Subject::Blobs),
+        None => is_for_file(request).then(|| bucket_by_guid(request, service).map_or(Subject::Blobs, Subject::Bucket)),
     };
     note(request, |details| details.counted_for = subject);
+}
+
+/// The bucket of the object whose GUID is in the path, if it belongs to this node's owner.
+fn bucket_by_guid(request: &HttpRequest, service: &Service) -> Option<String> {
+    let blob = blob_in(request.match_info().as_str()).ok()?.filter(|blob| blob.is_of_key() && !service.is_foreign_object(*blob))?;
+    Some(service.find(blob, None).ok()?.payload.object()?.bucket.clone())
 }
 
 /// Counts the bytes of an answered request for the bucket in its path, if that belongs to this node's owner.

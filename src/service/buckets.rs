@@ -284,10 +284,7 @@ impl Buckets {
         let mut config = bucket.config.clone();
         change(&mut config)?;
         check_change(&bucket.config, &config, self.blobs.barriers.orders_buckets())?;
-        let owner = OwnerSettings::of(&self.store.blob(OwnerSettings::blob(self.owner))?.unwrap_or_default());
-        if owner.access_logs.values().any(|log| log.to == *name) {
-            access_logs::check_target(name, &config)?;
-        }
+        access_logs::check_settings(&self.owner_settings()?, name, &config)?;
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
         let incarnation = bucket.incarnation.map_or_else(new_incarnation, Ok)?;
         let settings = BucketSettings { created: Some(bucket.created), ..BucketSettings::new(name, incarnation, config) };
@@ -312,10 +309,18 @@ impl Buckets {
             self.check_empty(name)?;
             let settings = BucketSettings::of(record).ok_or(Error::UnknownBucket)?;
             let may = settings.config == BucketConfig::default() || author.check(Right::Admin, Resource::Bucket(name)).is_ok();
-            if may { Ok(Edit::Delete) } else { Err(Denial::HasSettings.into()) }
+            if may {
+                access_logs::check_settings(&self.owner_settings()?, name, &BucketConfig::default()).map(|()| Edit::Delete)
+            } else {
+                Err(Denial::HasSettings.into())
+            }
         };
         self.blobs.barriers.pass().await?;
         self.edit(name, decide).await.map(drop)
+    }
+
+    pub(crate) fn owner_settings(&self) -> Result<OwnerSettings, Error> {
+        Ok(OwnerSettings::of(&self.store.blob(OwnerSettings::blob(self.owner))?.unwrap_or_default()))
     }
 
     fn check_empty(&self, name: &str) -> Result<(), Error> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use gossip_cdn_protocol::model::bucket::cors::CorsRules;
 use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Rule};
 use gossip_cdn_protocol::model::bucket::policy::Policy;
+use gossip_cdn_protocol::model::owner::access_log::RULE_PREFIX;
 use gossip_cdn_schema::buckets::Consistency;
 use gossip_cdn_schema::setup::{BucketSetup, Public};
 use gossip_cdn_schema::size::Size;
@@ -64,7 +65,7 @@ pub(crate) fn configure(name: &str, wanted: &BucketSetup, prunes: bool, config: 
     config.max_retention_days = wanted.max_retention_days.or(kept.max_retention_days);
     config.tags = wanted.tags.or(kept.tags).unwrap_or_default();
     config.cors = wanted.cors.or(kept.cors).filter(|rules| !rules.is_empty()).map(CorsRules);
-    config.lifecycle = lifecycle(wanted.lifecycle.or(kept.lifecycle).unwrap_or_default())?;
+    config.lifecycle = lifecycle(wanted.lifecycle.or(kept.lifecycle).unwrap_or_default(), &config.lifecycle)?;
     config.events = wanted.events.or(kept.events).unwrap_or_default();
 
     let default_days = config.lock.and_then(|lock| lock.default_retention).map(|retention| retention.period.days());
@@ -74,7 +75,13 @@ pub(crate) fn configure(name: &str, wanted: &BucketSetup, prunes: bool, config: 
     config.cors.iter().try_for_each(CorsRules::check).map_err(invalid)
 }
 
-fn lifecycle(mut rules: Vec<Rule>) -> Result<Lifecycle, Error> {
+/// The rules of access logs stay, because their files would otherwise never expire.
+fn lifecycle(mut rules: Vec<Rule>, before: &Lifecycle) -> Result<Lifecycle, Error> {
+    for kept in before.0.iter().filter(|rule| rule.id.starts_with(RULE_PREFIX)) {
+        if rules.iter().all(|rule| rule.id != kept.id) {
+            rules.push(kept.clone());
+        }
+    }
     for (number, rule) in (1..).zip(&mut rules) {
         rule.check_actions().map_err(invalid)?;
         if rule.id.is_empty() {

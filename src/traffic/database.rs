@@ -146,7 +146,7 @@ fn visit<T: DeserializeOwned>(
     Ok(())
 }
 
-fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
+pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(value)?;
     let mut encoder = zstd::Encoder::new(Vec::new(), 1)?;
     encoder.include_checksum(true)?;
@@ -155,7 +155,7 @@ fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-fn decode<T: DeserializeOwned>(row: &[u8]) -> io::Result<T> {
+pub(crate) fn decode<T: DeserializeOwned>(row: &[u8]) -> io::Result<T> {
     Ok(serde_json::from_slice(&zstd::decode_all(row)?)?)
 }
 

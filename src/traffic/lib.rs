@@ -57,13 +57,13 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// The traffic of a node that keeps its statistics in that folder, or keeps none. The file is opened on first use.
-    pub fn new(folder: Option<&Path>) -> Arc<Self> {
+    /// The traffic of the node with that data folder. Blocks.
+    pub fn open(folder: &Path, has_statistics: bool) -> Arc<Self> {
         Arc::new(Self {
-            statistics: folder.map(|folder| Statistics::new(folder.join("traffic.redb"))),
+            statistics: has_statistics.then(|| Statistics::new(folder.join("traffic.redb"))),
             variants: Variants::default(),
             tails: Tails::default(),
-            logs: Logs::default(),
+            logs: Logs::open(folder),
             dropped_lines: Counter::default(),
         })
     }
@@ -87,9 +87,11 @@ impl Traffic {
         }
     }
 
-    /// Saves the statistics for the last time, and counts the log lines that are still waiting as lost.
-    pub async fn close(&self, service: &Service) {
-        self.abandon_logs(service.now());
+    /// Saves the statistics for the last time, and the log lines that are still waiting.
+    pub async fn close(&self) {
+        if let Err(error) = self.save_logs().await {
+            tracing::warn!("cannot save the last lines of the access logs: {error}");
+        }
         if let Some(statistics) = &self.statistics {
             statistics.close().await;
         }

@@ -2,12 +2,15 @@
 //!
 //! 1. A batch keeps its lines and its key once it has been tried, so a repeated attempt stores no line twice.
 //! 2. If too much waits, new lines are dropped and counted. One log that fails leaves room for the others.
+//! 3. What still waits when the node stops is saved, and stored after its next start.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
+use std::{fs, io};
 
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, LineFormat};
 use gossip_cdn_schema::site::requests::RequestLine;
@@ -15,9 +18,12 @@ use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
 use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::Traffic;
+use crate::database::{decode, encode};
 
 /// A batch is stored when it has about so many bytes,
 const BATCH_BYTES: usize = 4 << 20;
@@ -36,6 +42,8 @@ const AT_ONCE: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct Logs {
+    /// Has the batches between a stop and the next start.
+    file: PathBuf,
     settings: RwLock<BTreeMap<String, AccessLog>>,
     waiting: Mutex<Waiting>,
     /// Held while batches are stored.
@@ -49,12 +57,13 @@ struct Waiting {
     bytes: usize,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Batch {
     log: AccessLog,
     key: String,
-    text: Vec<u8>,
+    text: String,
     lines: u64,
+    #[serde(skip, default = "Instant::now")]
     due: Instant,
     is_tried: bool,
     /// Why the last attempt has failed.
@@ -62,6 +71,18 @@ struct Batch {
 }
 
 impl Logs {
+    /// Takes over the batches that the last stop has saved in that folder. Blocks.
+    pub(crate) fn open(folder: &Path) -> Self {
+        let file = folder.join("unstored-access-logs");
+        let saved = fs::read(&file).and_then(|bytes| fs::remove_file(&file).and_then(|()| decode::<Vec<_>>(&bytes)));
+        if let Some(error) = saved.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            tracing::warn!("the last lines of the access logs before this start are lost: {error}");
+        }
+        let queues: BTreeMap<Subject, VecDeque<Batch>> = saved.into_iter().flatten().collect();
+        let bytes = queues.values().flatten().map(|batch| batch.text.len()).sum();
+        Self { file, waiting: Mutex::new(Waiting { queues, bytes }), ..Self::default() }
+    }
+
     pub(crate) fn settings_of(&self, subject: &Subject) -> Option<AccessLog> {
         self.settings.read().get(subject.name()?).cloned()
     }
@@ -78,7 +99,7 @@ impl Logs {
         let length = text.len();
         match queue.back_mut() {
             Some(last) if !last.is_tried && last.log == *log && last.text.len() + length <= BATCH_BYTES => {
-                last.text.extend(text);
+                last.text += &text;
                 last.lines += 1;
             }
             _ if !has_room => return false,
@@ -141,13 +162,13 @@ impl Traffic {
         self.store_batches(service, Instant::now() + BATCH_AGE).await;
     }
 
-    pub(crate) fn abandon_logs(&self, now: WallTime) {
-        let queues = std::mem::take(&mut *self.logs.waiting.lock()).queues;
-        for (subject, queue) in queues {
-            let lines = queue.iter().map(|batch| batch.lines).sum();
-            tracing::warn!(%subject, lines, "the node stops before it could store the last lines of an access log");
-            self.count_dropped(&subject, now, lines);
+    pub(crate) async fn save_logs(&self) -> io::Result<()> {
+        let queues = Vec::from_iter(std::mem::take(&mut *self.logs.waiting.lock()).queues);
+        let file = self.logs.file.clone();
+        if !queues.is_empty() {
+            spawn_blocking(move || replace(&file, &file.with_extension("new"), &encode(&queues)?)).await??;
         }
+        Ok(())
     }
 
     async fn store_batches(&self, service: &Service, due_by: Instant) {
@@ -193,10 +214,9 @@ fn key_of(subject: &Subject, format: LineFormat, begun: WallTime) -> String {
     format!("{folder}{}/{time:.17}-{:016x}.{extension}", subject.kind(), rand::random::<u64>())
 }
 
-fn format(format: LineFormat, line: &RequestLine, now: WallTime) -> Vec<u8> {
-    let mut text = Vec::with_capacity(512);
-    let written = match format {
-        LineFormat::Json => serde_json::to_writer(&mut text, line).map_err(Into::into),
+fn format(format: LineFormat, line: &RequestLine, now: WallTime) -> String {
+    match format {
+        LineFormat::Json => serde_json::to_string(line).expect("a line is JSON") + "\n",
         LineFormat::Combined => {
             let RequestLine { client, method, path, protocol, status, bytes, referrer, user_agent, .. } = line;
             let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(now.0));
@@ -204,12 +224,9 @@ fn format(format: LineFormat, line: &RequestLine, now: WallTime) -> Vec<u8> {
             let request = quoted(&format!("{method} {path} {protocol}"));
             let referrer = referrer.as_ref().map_or_else(|| "-".to_owned(), |host| format!("//{host}/"));
             let agent = quoted(user_agent.as_deref().unwrap_or("-"));
-            write!(text, "{client} - - [{}:{} +0000] {request} {status} {bytes} \"{referrer}\" {agent}", date[1..4].join("/"), date[4])
+            format!("{client} - - [{}:{} +0000] {request} {status} {bytes} \"{referrer}\" {agent}\n", date[1..4].join("/"), date[4])
         }
-    };
-    written.expect("a line is JSON, and a vector takes any bytes");
-    text.push(b'\n');
-    text
+    }
 }
 
 /// Quotes a text as nginx does, so that it cannot end its field or its line.
@@ -237,7 +254,7 @@ mod tests {
     #[test]
     fn a_client_cannot_end_a_field_of_the_combined_format() {
         assert_eq!(
-            String::from_utf8(format(LineFormat::Combined, &line("/a?b"), WallTime(86_461_000))).unwrap().trim_end(),
+            format(LineFormat::Combined, &line("/a?b"), WallTime(86_461_000)).trim_end(),
             r#"192.0.2.1 - - [02/Jan/1970:00:01:01 +0000] "GET /a?b HTTP/1.1" 200 5 "//a.example/" "a\x22 \x09\xC3\xBC""#
         );
     }

@@ -33,9 +33,18 @@ pub(crate) fn path<'a>(path: &'a str, query: &str) -> Cow<'a, str> {
 
 /// Where a path has parameters, as when a program has escaped a whole link, or added the id of a session.
 fn misplaced_query(path: &str) -> Option<usize> {
-    let lowercase = path.contains(['%', ';', '&']).then(|| path.to_ascii_lowercase())?;
-    let start = [";", "&", "%3f", "%253f"].into_iter().filter_map(|mark| lowercase.find(mark)).min()?;
-    ["=", "%3d", "%253d"].into_iter().any(|mark| lowercase.rfind(mark) > Some(start)).then_some(start)
+    // The replacements keep all positions.
+    let plain = path.contains(['%', '=']).then(|| path.to_ascii_lowercase())?.replace("%253d", "=====").replace("%3d", "===");
+    let marks = [";", "&", "%3f", "%253f", "share=", "signature="];
+    let mut offset = 0;
+    for segment in plain.split_inclusive('/') {
+        let start = marks.into_iter().filter_map(|mark| segment.find(mark)).min();
+        if let Some(start) = start.filter(|start| segment.rfind('=') > Some(*start)) {
+            return Some(offset + start);
+        }
+        offset += segment.len();
+    }
+    None
 }
 
 /// The name in `NAME=VALUE`, unless it looks like a value.
@@ -99,7 +108,8 @@ mod tests {
             ("/a?S3cret&S3cret==&share%3DS3cret=1", "/a?*&*&*"),
             ("/a%3Fshare%3DS3cret", "/a?*"),
             ("/a;jsessionid=S3cret", "/a?*"),
-            ("/year=2026/Q&A%20list", "/year=2026/Q&A%20list"),
+            ("/a%23share=S3cret", "/a%23?*"),
+            ("/R&D/year=2026/Q&A%20list", "/R&D/year=2026/Q&A%20list"),
         ] {
             let (before, query) = url.split_once('?').unwrap_or((url, ""));
             assert_eq!(path(before, query), expected);

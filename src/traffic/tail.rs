@@ -24,8 +24,8 @@ use crate::recorder::QUERY_REASON;
 const LEASE: Duration = Duration::from_secs(15);
 /// Most lines that wait for one filter.
 const MAX_LINES: usize = 2048;
-/// Most filters of a node. One subject can have half of them.
-const MAX_TAILS: usize = 16;
+/// Most filters of a node. One subject can have a quarter of them.
+const MAX_TAILS: usize = 32;
 
 /// The body of an [`OwnerCall::Tail`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,7 +85,7 @@ impl Traffic {
         if let Some(tail) = tails.iter_mut().find(|tail| tail.subject == *subject && tail.filter == *filter) {
             return Ok(tail.read(positions.get(&service.id()).copied()));
         }
-        if tails.len() >= MAX_TAILS || tails.iter().filter(|tail| tail.subject == *subject).count() >= MAX_TAILS / 2 {
+        if tails.len() >= MAX_TAILS || tails.iter().filter(|tail| tail.subject == *subject).count() >= MAX_TAILS / 4 {
             return Err(Error::Busy(15, "Too many tails with other filters are running. End one, and wait 15 seconds.".to_owned()));
         }
         let first = service.now().0 * 1000;

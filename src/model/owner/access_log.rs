@@ -8,6 +8,8 @@ use crate::bucket::lifecycle::{Lifecycle, Rule};
 
 /// For how many days a log is kept by default.
 pub const DEFAULT_DAYS: u32 = 30;
+/// The id of the lifecycle rule of a log is this, followed by the name of the log.
+pub const RULE_PREFIX: &str = "access-log-";
 
 /// The access log of the site and the bucket of one name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -47,7 +49,7 @@ impl AccessLog {
     /// Adds or updates the rule by which the log of that name expires.
     pub fn add_rule(&self, name: &str, lifecycle: &mut Lifecycle) {
         let rule = Rule {
-            id: format!("access-log-{name}"),
+            id: format!("{RULE_PREFIX}{name}"),
             prefix: Some(Self::folder(name)),
             days: Some(self.days),
             noncurrent_days: Some(1),

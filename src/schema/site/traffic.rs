@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 pub enum Subject {
     /// The sum of all others.
     All,
-    /// The blobs that are asked for by their GUIDs.
+    /// The blobs outside buckets.
     Blobs,
     /// A bucket, at the nodes' own names.
     Bucket(String),

@@ -1,13 +1,14 @@
 //! Turns access logs on and off, and stores their files.
 //!
-//! 1. A bucket that is public or a site cannot get logs, and one that gets logs cannot become either.
+//! 1. A bucket that is public or a site cannot get logs, and one that gets logs cannot become either. Nor can it
+//!    lose the rule by which they expire, or be removed.
 //! 2. Each file has the ACL `private`, so it stays private if its bucket is published after the log has ended.
 //! 3. Storing a file is no request, so it is neither counted nor logged.
 
 use bytes::Bytes;
 use futures_util::stream;
 use gossip_cdn_protocol::model::object::{Acl, Object, check_place};
-use gossip_cdn_protocol::model::owner::access_log::AccessLog;
+use gossip_cdn_protocol::model::owner::access_log::{AccessLog, RULE_PREFIX};
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 
 use crate::auth::Principal;
@@ -73,8 +74,22 @@ pub fn prepare_target(config: &mut BucketConfig, name: &str, log: &AccessLog) ->
     config.lifecycle.check_limits().map_err(|why| Error::Invalid("bad-settings", why))
 }
 
+/// Checks that the logs that go to a bucket allow it to have these settings.
+pub(crate) fn check_settings(owner: &OwnerSettings, bucket: &str, config: &BucketConfig) -> Result<(), Error> {
+    for (name, _) in owner.access_logs.iter().filter(|(_, log)| log.to == bucket) {
+        check_target(bucket, config)?;
+        if !config.lifecycle.0.iter().any(|rule| rule.id.strip_prefix(RULE_PREFIX) == Some(name) && !rule.is_disabled) {
+            return Err(Error::BucketState(format!(
+                "The access log of {name} needs this bucket, and its lifecycle rule {RULE_PREFIX}{name}. Keep them, or run \
+                 `gossip-cdn access-log rm {name}` first."
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Checks that a bucket with these settings may get logs.
-pub(crate) fn check_target(bucket: &str, config: &BucketConfig) -> Result<(), Error> {
+fn check_target(bucket: &str, config: &BucketConfig) -> Result<(), Error> {
     let why = || format!("The bucket {bucket} cannot both get access logs and be public or a site. Use another bucket for the logs.");
     if config.is_published() { Err(Error::BucketState(why())) } else { Ok(()) }
 }

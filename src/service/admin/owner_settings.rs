@@ -13,7 +13,7 @@ const TRIES: usize = 20;
 impl Service {
     /// The settings, according to this node.
     pub fn owner_settings(&self) -> Result<OwnerSettings, Error> {
-        Ok(OwnerSettings::of(&self.store.blob(OwnerSettings::blob(self.buckets.owner))?.unwrap_or_default()))
+        self.buckets.owner_settings()
     }
 
     /// Changes the settings atomically. `change` may run more than once. If it fails, nothing is written.

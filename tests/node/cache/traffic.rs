@@ -93,6 +93,8 @@ fn a_log_has_refused_requests_too_and_never_becomes_public() {
         [400, 409, 403, 204]
     );
 
+    assert_eq!(node.as_admin("DELETE", "/-/buckets/logs").status, 409);
+
     node.get("/made-up/a");
     node.write("/app/a", b"hello");
     node.get("/app/a?token=S3cret");
@@ -109,4 +111,23 @@ fn a_log_has_refused_requests_too_and_never_becomes_public() {
     }
     let logged = Value::from_iter(lines.iter().map(|line| (line["path"].as_str().unwrap(), line["status"].clone())));
     assert_eq!(logged, json!({ "/app/a": 201, "/app/a?token": 401 }));
+}
+
+#[test]
+fn lines_that_cannot_be_stored_wait_even_across_a_restart() {
+    let mut node = Node::locked();
+    let limit =
+        |node: &Node, bytes: &str| put_json(node, ROOT, "/-/setup", &json!({ "buckets": { "logs": { "max_bytes": bytes } } })).status;
+    node.write("/app/a", b"hello");
+    let blob = node.read("/app/a").header("blob").to_owned();
+    assert_eq!([limit(&node, "1"), put_json(&node, ROOT, "/-/access-logs/app", &json!({ "to": "logs" })).status], [200, 204]);
+    assert_eq!(node.read(&format!("/blobs/{blob}")).text(), "hello");
+    report(&node, "/-/traffic/app", 3);
+    assert!(node.server.terminate().success());
+    node.restart();
+    eventually("the report names the cause", || node.read("/-/traffic/app").json()["log_errors"].to_string().contains("quota"));
+    assert_eq!(limit(&node, "1GiB"), 200);
+    let key = || node.read("/-/buckets/logs?delimiter=").json()["objects"][0]["key"].as_str().map(str::to_owned);
+    eventually("the file is stored", || key().is_some());
+    assert!(node.read(&format!("/logs/{}", key().unwrap())).text().contains(&blob));
 }
