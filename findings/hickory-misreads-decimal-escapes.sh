@@ -11,6 +11,7 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 cargo init --quiet --vcs none --name finding
 echo 'hickory-proto = "=0.26.4"' >>Cargo.toml
+echo 'once_cell = "=1.21.4"' >>Cargo.toml
 cat >src/main.rs <<'END'
 use hickory_proto::rr::{RData, RecordType};
 
