@@ -1,4 +1,4 @@
-//! Tests who may make the calls between the nodes of one owner: those for the HTTP cache, its purges, and certificates.
+//! Tests who may make the calls between the nodes of one owner: those for the cache, certificates, DNS and traffic.
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Answer, Node, send};
@@ -7,16 +7,19 @@ use serde_json::json;
 
 use crate::access::keys::{enter, invited};
 
-const CALLS: [&str; 3] = ["cache", "purges", "certificates"];
+const CALLS: [&str; 6] = ["cache", "purges", "certificates", "visitors", "traffic", "tail"];
 /// The statuses of these calls once they are admitted, at a node that has no origin and no certificate.
-const ADMITTED: [u16; 3] = [409, 200, 404];
+const ADMITTED: [u16; 6] = [409, 200, 404, 200, 200, 200];
+/// A body that has the fields of all these calls.
+const BODY: &str = r#"{"stamps": {}, "lists": {}, "name": "a.example", "directory": "", "subject": "all", "filter": {}, "positions": {},
+    "window": {"from": 0, "last": 0, "series_step": 60, "summary_step": 60}}"#;
 
 fn post(base: &str, path: &str, body: &str) -> Answer {
     send("POST", &format!("{base}/gossip/{path}"), &[("content-type", "application/json")], Some(body.as_bytes()))
 }
 
-fn statuses(base: &str, query: &str) -> [u16; 3] {
-    CALLS.map(|call| post(base, &format!("{call}?{query}"), r#"{"stamps":{},"lists":{}}"#).status)
+fn statuses(base: &str, query: &str) -> [u16; 6] {
+    CALLS.map(|call| post(base, &format!("{call}?{query}"), BODY).status)
 }
 
 #[test]
@@ -25,8 +28,8 @@ fn a_stranger_and_a_guest_are_refused_whatever_their_version() {
     let stranger = Voice::new([1; 32]).to(&node);
     let guest = enter(&node, &invited(&node, &["--owner", "ada"], 2));
     for version in [VERSION, VERSION + 2] {
-        assert_eq!(statuses(&stranger, &format!("v={version}")), [403; 3]);
-        assert_eq!(statuses(&guest, &format!("v={version}")), [403; 3]);
+        assert_eq!(statuses(&stranger, &format!("v={version}")), [403; 6]);
+        assert_eq!(statuses(&guest, &format!("v={version}")), [403; 6]);
     }
 }
 
@@ -36,8 +39,8 @@ fn a_node_of_the_same_owner_needs_a_compatible_version() {
     let own = enter(&node, &invited(&node, &[], 1));
     assert_eq!(statuses(&own, &format!("v={VERSION}")), ADMITTED);
     assert_eq!(statuses(&own, &format!("v={}&new=1", VERSION + 1)), ADMITTED);
-    assert_eq!(statuses(&own, &format!("v={}", VERSION + 2)), [426; 3]);
-    assert_eq!(statuses(&own, "new=1"), [400; 3]);
+    assert_eq!(statuses(&own, &format!("v={}", VERSION + 2)), [426; 6]);
+    assert_eq!(statuses(&own, "new=1"), [400; 6]);
 }
 
 #[test]
@@ -45,9 +48,9 @@ fn the_members_of_an_open_network_share_their_caches_but_no_certificates() {
     let node = Node::alone();
     let voice = Voice::new([1; 32]);
     let base = voice.to(&node);
-    assert_eq!(statuses(&base, &format!("v={VERSION}")), [403; 3], "it is not a member yet");
+    assert_eq!(statuses(&base, &format!("v={VERSION}")), [403; 6], "it is not a member yet");
     let claim = json!({"id": voice.id, "address": "http://127.0.0.1:9", "incarnation": 1, "state": "alive", "key": voice.public});
     let message = json!({"v": VERSION, "c": "gossip-cdn", "i": 1, "b": {"members": [claim], "full": false}});
     assert_eq!(post(&base, "members", &message.to_string()).status, 200);
-    assert_eq!(statuses(&base, &format!("v={VERSION}")), [409, 200, 403]);
+    assert_eq!(statuses(&base, &format!("v={VERSION}")), [409, 200, 403, 200, 200, 200]);
 }

@@ -97,7 +97,7 @@ fn files_in(dir: &Path) -> Vec<PathBuf> {
 #[test]
 fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsion_names_those_it_leaves() {
     /// A new entry of the data folder belongs here, or in the list of secrets.
-    const HARMLESS: &[&str] = &["store.json", "store.sums", "payloads", "partial", "uploads", "lock", "newcomer"];
+    const HARMLESS: &[&str] = &["store.json", "store.sums", "payloads", "partial", "uploads", "lock", "newcomer", "traffic.redb"];
     let node = Node::locked();
     let (mut stolen, key) = (node.add_peer(), node.issue(&["admin"]));
     eventually("it knows the key", || stolen.ask(&key, "GET", "/status").status == 200);

@@ -22,7 +22,7 @@ fn holds(node: &Node, keys: &[&str]) {
 #[test]
 fn files_go_into_the_folder_shown_and_replace_nothing_unasked() {
     let (node, folder) = (Node::locked(), tempfile::tempdir().unwrap());
-    let browser = signed_in(&node, "/");
+    let browser = signed_in(&node, "/#/files");
     browser.press("New bucket");
     browser.answer("app");
     browser.press("New folder");

@@ -213,6 +213,8 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     assert_eq!(texts(&browser, "nav a, h2"), json!(["Files", "Uploads", "Buckets"]));
 
     switch_to(&["read"]);
+    browser.says("main", "Only a key with the admin right sees the traffic");
+    browser.press("Files");
     browser.says("table.blobs", "Download");
     assert_eq!(browser.count("#files, .result"), 0);
     for (view, place, text) in [("Network", ".members", "this node"), ("Messages", "main", "No messages yet")] {

@@ -183,7 +183,7 @@ fn a_node_is_introduced_by_its_address() {
 fn a_node_that_goes_away_is_missed_and_comes_back_by_itself() {
     let mut node = Node::alone();
     node.upload("before.txt", b"x");
-    let browser = Browser::at(&node.url("/"));
+    let browser = Browser::at(&node.url("/#/files"));
     browser.says("table.blobs", "before.txt");
     node.server.kill();
     browser.says("#banner", "This node is not responding");
