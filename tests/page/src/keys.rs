@@ -178,7 +178,7 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     for path in ["/app/ada/a.svg", "/app/ada/log-1.svg", "/app/bob/b.svg", "/app/bob/logs/2.svg", "/other/c.svg"] {
         node.write(path, PICTURE.as_bytes());
     }
-    let browser = Browser::at(&node.url("/#/files"));
+    let browser = Browser::at(&node.url("/"));
     let switch_to = |may: &[&str]| {
         browser.press("Sign out");
         browser.js("history.replaceState(null, '', '/')", vec![]);

@@ -42,13 +42,16 @@ fn the_overview_leads_to_the_page_of_a_site_and_neither_breaks_a_rule_of_access(
             assert_eq!(browser.js("return document.documentElement.scrollWidth - document.documentElement.clientWidth", vec![]), 0);
         };
         browser.go(&node.url("/"));
-        check(".overview", "1 of 1 ready");
+        check(".overview", "1\nof 1 ready");
         browser.js("document.querySelector('.ranks a').click()", vec![]);
         for text in ["long?token", "The origin did not answer", "down at"] {
             browser.says(".site", text);
         }
         check(".site", "Purge");
-        browser.type_into(".traffic select", "Last 90");
+        browser.js(
+            "const range = document.querySelector('.traffic select'); range.value = '90d'; range.dispatchEvent(new Event('change'))",
+            vec![],
+        );
         browser.says(".site", "Requests per day");
     }
 }
