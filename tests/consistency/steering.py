@@ -253,12 +253,12 @@ def zonemaster(world):
 
 
 def fuzz(world):
-    server, before = world.first.host.address, world.first.metric("dns_queries")
+    server, before = world.first.host.address, world.first.metric("dns_queries_total")
     subnet = struct.pack("!HHHBB3B", 8, 7, 1, 24, 0, 10, 0, 3)
     seeds = [query(name, kind, more) for name in (DOMAIN, f"_acme-challenge.{DOMAIN}") for kind in (1, 16, 255) for more in (None, subnet)]
     generator = random.Random(1)
     with socket.socket(type=socket.SOCK_DGRAM) as sender:
-        while world.first.metric("dns_queries") < before + 1_000_000:
+        while world.first.metric("dns_queries_total") < before + 1_000_000:
             for number in range(20_000):
                 packet = bytearray(generator.choice(seeds))
                 for _ in range(generator.randint(1, 4)):

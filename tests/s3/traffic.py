@@ -18,6 +18,7 @@ import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import duckdb
 from harness import expect, now, peak_mib, wait_until
@@ -102,11 +103,13 @@ def memory():
     node = Node()
     publish(node, "www")
     visit([node], "www", ["/"] * 10_000)
+    # This resets the peak to the present size, so that an earlier peak hides no growth.
+    Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
     before = peak_mib(node.process)
     visit([node], "www", [f"/{number:0100}?id={number}" for number in range(1_000_000)])
     expect(traffic(node, "www")["totals"]["requests"] == 1_010_000, "requests are missing")
     added = peak_mib(node.process) - before
-    print(f"  a million distinct URLs add {added:.1f} MiB to the peak of memory")
+    print(f"  a million distinct URLs add {max(0, added):.1f} MiB to the node's {before:.0f} MiB")
     expect(added <= 32, "that is too much")
     node.destroy()
 
@@ -117,9 +120,9 @@ def logs():
         publish(nodes[0], form)
         nodes[0].output("access-log", "set", form, "--to", "logs", "--format", form)
         time.sleep(2)
-        rate = visit(nodes[:1], form, [f"/page/{number}?token=S3cret" for number in range(count)], 5100)
+        rate = visit(nodes[:1] * 8, form, [f"/page/{number}?token=S3cret" for number in range(count)], 5100)
         time.sleep(35)
-        nodes[1].output("get", f"logs/access-logs/{form}/site/", "-o", FOLDER / form)
+        nodes[1].output("get", f"logs/access-logs/{form}/site/", "-o", f"{FOLDER / form}/")
         files = [*(FOLDER / form).glob("*/*")]
         expect(not any(b"S3cret" in file.read_bytes() for file in files), "a log has a secret")
         if form == "json":
@@ -146,15 +149,16 @@ def speed():
 
     def rate(node):
         headers = "-H", "Host: www.example.org", "-H", "Referer: https://blog.example/"
-        said = subprocess.check_output(["wrk", "-t1", "-c32", "-d4", *headers, "-s", FOLDER / "paths.lua", node.url], text=True)
+        said = subprocess.check_output(["wrk", "-t1", "-c32", "-d1", *headers, "-s", FOLDER / "paths.lua", node.url], text=True)
         expect("Non-2xx" not in said, said)
         return float(re.search(r"Requests/sec: +(\S+)", said)[1])
 
     for urls in 1, 4000:
         (FOLDER / "paths.lua").write_text(f'function request() return wrk.format("GET", "/" .. math.random({urls})) end')
-        rounds = [[*map(rate, nodes)] for _ in range(7)]
-        ratios = sorted(on / off for on, off in rounds)
-        print(f"  hits of {urls} URLs: {statistics.median(ratios):.2f} of the rate without statistics ({ratios[0]:.2f} to {ratios[-1]:.2f}),",
+        # The speed of a machine drifts by more than the statistics cost. So rounds are short, and each node is first in half.
+        rounds = [[*map(rate, nodes[::order])][::order] for order in (1, -1) * 20]
+        low, median, high = statistics.quantiles(on / off for on, off in rounds)
+        print(f"  hits of {urls} URLs: {median:.2f} of the rate without statistics (quartiles {low:.2f} and {high:.2f}),",
               f"{statistics.median(on for on, _ in rounds):.0f} a second")
 
 
