@@ -34,7 +34,7 @@ use crate::model::summary::Root;
 use crate::model::time::WallTime;
 use crate::model::version::VersionId;
 use crate::store::Missing;
-use crate::wire::{Ack, Answer, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
+use crate::wire::{Ack, Answer, Enclosure, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
 
 /// What happens to a node.
 #[derive(Debug, Clone)]
@@ -201,6 +201,8 @@ pub struct Fetch {
     pub rate: Option<NonZeroU64>,
     /// Where to look for shards if the holder has only a shard, the likeliest node first.
     pub shard_holders: Vec<Target>,
+    /// What the holder has sent already for each of `wants`, if it has. It takes the place of the holder's response.
+    pub enclosed: Option<Vec<Enclosure>>,
 }
 
 /// A shard that this node has to keep.

@@ -55,8 +55,8 @@ use serde::{Deserialize, Serialize};
 pub use shards::{HashesRequest, Inventory, MAX_STRIPES, StripesRequest};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
 pub use writes::{
-    Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest, PinState,
-    Submission, Submitted, WantedPin, WriteRequest,
+    Enclosure, Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest,
+    PinState, Submission, Submitted, WantedPin, WriteRequest,
 };
 
 use crate::model::horizon::{BeyondHorizon, Horizon};

@@ -35,9 +35,9 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_platform::clock::{self, Clock};
-use gossip_cdn_protocol::wire::Program;
+use gossip_cdn_protocol::wire::{Program, Request};
 use gossip_cdn_protocol::{Input, Node, StoreError};
-use gossip_cdn_store::{Room, Store};
+use gossip_cdn_store::{PayloadReader, Room, Store};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
@@ -225,7 +225,13 @@ impl Driver {
     fn run_errand(&mut self, task: Task) {
         let changes = &self.core.changes;
         match task {
-            Task::Call(call, target, request) => {
+            Task::Call(call, target, mut request) => {
+                if let Request::Pin(pins) = &mut request.body {
+                    pins.enclose(|hash| match self.store.payload(hash).ok()?? {
+                        PayloadReader::Inline(bytes) => Some(bytes.into()),
+                        PayloadReader::File(_) => None,
+                    });
+                }
                 let note_exchange = changes.on_call(target.id, &request.body);
                 let answer = self.peers.call(target, request);
                 self.act(async move { Input::Answered(call, answer.await.inspect(|_| note_exchange())) });

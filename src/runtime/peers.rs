@@ -479,7 +479,7 @@ mod tests {
         let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
         // This peer never accepts a connection, so no handshake ends.
         let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let pin = || message(Request::Pin(PinRequest { log: uuid::Uuid::nil(), pins: vec![] }));
+        let pin = || message(Request::Pin(PinRequest { log: uuid::Uuid::nil(), pins: vec![], enclosed: vec![] }));
         let target = anybody(format!("http://{}", hung.local_addr().unwrap()));
         let mut pins: Vec<_> = (0..MOST).map(|_| Box::pin(tokio::task::unconstrained(peers.call(target.clone(), pin())))).collect();
         assert!(pins.iter_mut().all(|pin| futures_util::FutureExt::now_or_never(pin).is_none()));

@@ -405,7 +405,15 @@ impl Transfers {
         let cache = hashes.iter().copied().filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache)).collect();
         let (account, in_flight) = (members.account(from), lane.in_flight(size));
         self.running.insert(transfer, Running { from, account, lane, in_flight, hashes: hashes.into_iter().collect() });
-        Some(Fetch { transfer, from: target, wants, cache, rate: rate.filter(|_| lane == Lane::Throttled), shard_holders: vec![] })
+        Some(Fetch {
+            transfer,
+            from: target,
+            wants,
+            cache,
+            rate: rate.filter(|_| lane == Lane::Throttled),
+            shard_holders: vec![],
+            enclosed: None,
+        })
     }
 
     /// The holders of a payload are all busy, so it waits for the end of a transfer.

@@ -39,6 +39,18 @@ fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
     std::array::from_fn(|n| bytes[n])
 }
 
+impl Packed for u8 {
+    const LENGTH: usize = 1;
+
+    fn pack(&self, bytes: &mut Vec<u8>) {
+        bytes.push(*self);
+    }
+
+    fn unpack(bytes: &[u8]) -> Self {
+        bytes[0]
+    }
+}
+
 impl Packed for Cell {
     const LENGTH: usize = 26;
 

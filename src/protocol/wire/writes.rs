@@ -24,6 +24,10 @@ use crate::model::version::{Content, MAX_SIZE, Malformed};
 pub const MAX_PINS: usize = 16_384;
 /// Most pins in one call: as many small payloads as one transfer carries.
 pub const MAX_PINS_ASKED: usize = 128;
+/// Most bytes of a payload that travels with its pin. The thread of the core encodes them, so they must be few.
+const MAX_ENCLOSURE: usize = 16 << 10;
+/// Most bytes of such payloads in one call. The slowest link that nodes accept carries them within the time of a call.
+const MAX_ENCLOSED: u64 = 128 << 10;
 /// Largest request for an ordered write without its lists, in bytes of JSON. A usual one has about a thousand.
 pub const MAX_REQUEST_BYTES: usize = 1 << 20;
 /// The bytes of JSON of a source.
@@ -118,6 +122,24 @@ pub struct PinRequest {
     pub log: Uuid,
     /// The pins.
     pub pins: Vec<WantedPin>,
+    /// The bytes of all pins in their order, or of none. They save the receiver the round trip of a transfer. The core
+    /// has no bytes, so whoever makes the call adds them, with [`Self::enclose`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub enclosed: Vec<Enclosure>,
+}
+
+/// The bytes of a small payload within a call, in base64. Nobody has verified them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enclosure(#[serde(with = "super::packed")] pub Vec<u8>);
+
+impl PinRequest {
+    /// Adds the bytes of the pins, if they are small enough and `read` finds all of them.
+    pub fn enclose(&mut self, mut read: impl FnMut(ContentHash) -> Option<Vec<u8>>) {
+        let sizes = || self.pins.iter().map(|pin| pin.size);
+        if sizes().all(|size| size <= MAX_ENCLOSURE as u64) && sizes().sum::<u64>() <= MAX_ENCLOSED {
+            self.enclosed = self.pins.iter().map(|pin| read(pin.hash).map(Enclosure)).collect::<Option<_>>().unwrap_or_default();
+        }
+    }
 }
 
 /// One pin of a [`PinRequest`].
@@ -228,6 +250,8 @@ impl Rules for Submission {
 impl Rules for PinRequest {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.pins.len(), MAX_PINS_ASKED)?;
+        at_most(self.enclosed.len(), self.pins.len())?;
+        self.enclosed.iter().try_for_each(|Enclosure(bytes)| at_most(bytes.len(), MAX_ENCLOSURE))?;
         horizon.counts(self.pins.iter().map(|pin| pin.period))?;
         if self.pins.iter().any(|pin| pin.size > MAX_SIZE) { Err(Malformed::TooLarge.into()) } else { Ok(()) }
     }
@@ -257,3 +281,28 @@ impl Rules for Submitted {}
 impl Rules for PinAnswer {}
 impl Rules for LastVoteRequest {}
 impl Rules for Freeze {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many payloads of these sizes travel with their pins, if the sender has lost those of `lost` bytes.
+    fn enclosed(sizes: &[u64], lost: Option<u64>) -> usize {
+        let hash = |size: u64| ContentHash::of(&size.to_le_bytes());
+        let request = RequestId { blob: BlobId(Uuid::nil()), name: Uuid::nil() };
+        let pins = sizes.iter().map(|&size| WantedPin { request, period: 0, hash: hash(size), size }).collect();
+        let mut call = PinRequest { log: Uuid::nil(), pins, enclosed: Vec::new() };
+        call.enclose(|asked| (Some(asked) != lost.map(hash)).then(|| asked.0.to_vec()));
+        assert_eq!(serde_json::from_slice::<PinRequest>(&serde_json::to_vec(&call).unwrap()).unwrap(), call);
+        call.enclosed.len()
+    }
+
+    #[test]
+    fn a_call_encloses_all_its_payloads_or_none() {
+        assert_eq!(enclosed(&[0, 1, 16 << 10], None), 3);
+        assert_eq!(enclosed(&[0, 1, 16 << 10], Some(1)), 0);
+        assert_eq!(enclosed(&[1, (16 << 10) + 1], None), 0);
+        assert_eq!(enclosed(&[4096; 32], None), 32);
+        assert_eq!(enclosed(&[4096; 33], None), 0);
+    }
+}

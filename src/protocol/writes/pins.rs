@@ -25,7 +25,7 @@ use crate::placement::transfer::{MAX_BATCH_BYTES, SMALL};
 use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};
 use crate::sync::reconciliation::BUSY;
-use crate::wire::{Answer, MAX_PINS, PinAnswer, PinRequest, PinState, WantedPin};
+use crate::wire::{Answer, Enclosure, MAX_PINS, PinAnswer, PinRequest, PinState, WantedPin};
 
 const _: () = assert!(crate::wire::MAX_PINS_ASKED <= crate::placement::transfer::MAX_BATCH, "the small pins of a call share a transfer");
 
@@ -171,6 +171,7 @@ impl Pins {
         let (mut count, mut bytes) =
             if share == 1 { (self.held.len(), 0) } else { (of_guest().count(), of_guest().fold(0, u64::saturating_add)) };
         let (mut pins, mut wants) = (Vec::new(), Vec::<Missing>::new());
+        let enclosed = asked.pins.iter().map(|pin| pin.hash).zip(asked.enclosed).collect();
         for WantedPin { request, period, hash, size } in asked.pins {
             let key = cx.records.key(request.blob);
             // A pin with another size counts again, because the transfer would have that size.
@@ -193,14 +194,21 @@ impl Pins {
             pins.push(((request, hash), state));
         }
         let running = self.transfers.values().filter(|of| is_its(**of)).count();
-        self.fetch(cx, (&target, account), wants, (MAX_UNDER_WAY / share).saturating_sub(running));
+        self.fetch(cx, (&target, account), wants, enclosed, (MAX_UNDER_WAY / share).saturating_sub(running));
         self.calls.push(PinCall { call, account, pins, until: cx.now.instant + LONGEST_CALL });
         self.has_news = true;
         Ok(())
     }
 
     /// Begins at most `most` transfers: one for each large payload, and one for many small ones.
-    fn fetch(&mut self, cx: &mut Context<'_, impl Store>, (from, account): (&Target, NodeId), wants: Vec<Missing>, most: usize) {
+    fn fetch(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        (from, account): (&Target, NodeId),
+        wants: Vec<Missing>,
+        mut enclosed: BTreeMap<ContentHash, Enclosure>,
+        most: usize,
+    ) {
         let mut batches: Vec<(Vec<Missing>, u64)> = Vec::new();
         for missing in wants {
             let weight = if missing.size > SMALL { MAX_BATCH_BYTES } else { missing.size.max(1) };
@@ -217,7 +225,16 @@ impl Pins {
             self.transfers.insert(transfer, account);
             self.fetching.extend(wants.iter().map(|missing| missing.hash));
             cx.counters.fetches += 1;
-            cx.output(Output::Fetch(Fetch { transfer, from: from.clone(), wants, cache: vec![], rate: None, shard_holders: vec![] }));
+            let enclosed = wants.iter().map(|missing| enclosed.remove(&missing.hash)).collect();
+            cx.output(Output::Fetch(Fetch {
+                transfer,
+                from: from.clone(),
+                wants,
+                cache: vec![],
+                rate: None,
+                shard_holders: vec![],
+                enclosed,
+            }));
         }
     }
 

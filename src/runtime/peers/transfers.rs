@@ -31,7 +31,7 @@ use gossip_cdn_protocol::calls::{Target, TransferId};
 use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::wire::{Envelope, MAX_STRIPES, PayloadRequest, PayloadsRequest};
+use gossip_cdn_protocol::wire::{Enclosure, Envelope, MAX_STRIPES, PayloadRequest, PayloadsRequest};
 use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store, Stripe};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -229,7 +229,14 @@ async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut
                 );
                 vec![(missing.hash, fetch_large(&route, &shards, throttle, missing).await)]
             }
-            wants => fetch_small(&route, &store, wants).await,
+            wants => match fetch.enclosed.as_ref().filter(|enclosed| enclosed.len() == wants.len()) {
+                Some(enclosed) => {
+                    store.received(enclosed.iter().map(|Enclosure(bytes)| bytes.len()).sum());
+                    let frames = enclosed.iter().map(|Enclosure(bytes)| Some(Bytes::copy_from_slice(bytes)));
+                    store_small(&store, wants, frames.collect(), FetchError::ShortBody).await
+                }
+                None => fetch_small(&route, &store, wants).await,
+            },
         }
     };
     tokio::select! {
@@ -403,8 +410,13 @@ async fn fetch_small(route: &Route, store: &Store, wants: &[Missing]) -> Results
     };
     let (body, cut) = read_batch(&mut response, pace).await;
     store.received(body.len());
-    let found = frames(body).into_iter().map(Some).chain(std::iter::repeat(None));
-    let puts = hashes.iter().zip(found).map(|(hash, frame)| async move {
+    store_small(store, wants, frames(body), cut).await
+}
+
+/// Verifies and stores what a holder has sent for each of `wants`. `cut` is why the last ones have no frame.
+async fn store_small(store: &Store, wants: &[Missing], frames: Vec<Option<Bytes>>, cut: FetchError) -> Results {
+    let found = frames.into_iter().map(Some).chain(std::iter::repeat(None));
+    let puts = wants.iter().zip(found).map(|(Missing { hash, .. }, frame)| async move {
         let result = match frame {
             None => Err(cut),
             Some(None) => Err(FetchError::Absent),

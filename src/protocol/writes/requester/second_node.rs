@@ -2,7 +2,7 @@
 //!
 //! The requester prefers trusted nodes, then keepers of the payload, then nodes in another zone, then near ones. Small
 //! payloads for the same node share a call. A large one has its own, which the requester repeats while the transfer
-//! runs.
+//! runs. The smallest ones travel within the call.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Requester {
         }
         for ((peer, _), batch) in batches {
             for page in batch.chunks(MAX_PINS_ASKED) {
-                let request = Request::Pin(PinRequest { log, pins: page.iter().map(|(_, pin)| *pin).collect() });
+                let request = Request::Pin(PinRequest { log, pins: page.iter().map(|(_, pin)| *pin).collect(), enclosed: Vec::new() });
                 cx.call(peer, request, WritePurpose::Pin(page.iter().map(|(call, pin)| (*call, pin.period)).collect(), cx.now.instant));
             }
         }

@@ -250,6 +250,7 @@ impl World {
             3 => Request::Pin(PinRequest {
                 log,
                 pins: vec![WantedPin { request: id, period, hash: version.content.payload()?.hash, size: 1 }],
+                enclosed: vec![],
             }),
             4 => Request::Freeze(Freeze { ancestor: Some(log), timeline: 0, is_over: false }),
             _ => {

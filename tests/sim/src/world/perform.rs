@@ -398,6 +398,9 @@ impl World {
         }
         let (to, kind) = (self.addresses.get(&target.address).copied(), request.body.kind());
         let attacks = to.is_some_and(|to| self.attacks(number, to));
+        if let Request::Pin(pins) = &mut request.body {
+            self.enclose(number, attacks, pins);
+        }
         self.lie_in_request(number, attacks, &mut request.body);
         self.equivocate(number, target, &mut request.body);
         self.watch_placement(number, attacks, &mut request.body);

@@ -3,6 +3,7 @@
 use gossip_cdn_protocol::calls::TransferId;
 use gossip_cdn_protocol::io::{Fetch, FetchError};
 use gossip_cdn_protocol::placement::transfer::{Lane, MAX_RUNNING};
+use gossip_cdn_protocol::wire::{Enclosure, PinRequest};
 use gossip_cdn_protocol::{ContentHash, Input, NodeId};
 use rand::RngExt;
 
@@ -51,6 +52,11 @@ impl World {
         if !is_for_pins {
             self.check_in_flight(number, &fetch, lane);
         }
+        if let Some(enclosed) = &fetch.enclosed {
+            let results = fetch.wants.iter().zip(enclosed).map(|(missing, enclosure)| (missing.hash, opened(enclosure, missing.size)));
+            self.at(self.now, Event::Arrive { to: generation, transfer: fetch.transfer, results: results.collect() });
+            return;
+        }
         self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: generation, transfer: fetch.transfer, results: silence });
         let Some(to) = to.filter(|to| self.connects(number, *to, &fetch.from, true)) else { return };
         if let Some(at) =
@@ -58,6 +64,19 @@ impl World {
         {
             self.at(at, Event::Serve { from: to, to: generation, fetch });
         }
+    }
+
+    /// Adds the small payloads to a call for their pins, as a node's runtime does. A payload is its seed.
+    pub(super) fn enclose(&mut self, number: usize, attacks: bool, pins: &mut PinRequest) {
+        let lies = self.hosts[number].lies || attacks;
+        pins.enclose(|hash| {
+            self.look_at(number, hash);
+            let seed = self.hosts[number].disk.bytes(hash)?.seed;
+            if lies {
+                self.acted(FaultKind::WrongBytes);
+            }
+            Some((seed ^ u64::from(lies) << 60).to_le_bytes().into())
+        });
     }
 
     /// Fails if a transfer has started although its lane had no room. All nodes of the hostile guest count as one peer.
@@ -181,4 +200,8 @@ impl World {
         }
         self.input(number, Input::Fetched(transfer, landing.results));
     }
+}
+
+fn opened(Enclosure(seed): &Enclosure, size: u64) -> Arrived {
+    seed[..].try_into().map_or(Arrived::Absent, |seed| Arrived::Bytes(Bytes { seed: u64::from_le_bytes(seed), size }))
 }
