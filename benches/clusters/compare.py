@@ -78,6 +78,30 @@ def distant(turn):
         yield from uploads(cluster, "50 ms", [("100KiB", 600, 100 * KIB), ("1MiB", 200, MIB)])
 
 
+@scenario(Nodes, Minio)
+def small_distant(turn):
+    """three copies, 50 ms between the servers; PUT of 4 KiB until its answer"""
+    with turn.cluster(3, copies=3, is_distant=True) as cluster:
+        load = Load(cluster)
+        load.run(Load.put, files("warm", 640, 4 * KIB))
+        yield "50 ms, one client: ms", 1000 * load.run(Load.put, files("alone", 40, 4 * KIB), 1) / 40
+        yield "50 ms, 32 clients: a second", 1280 / load.run(Load.put, files("together", 1280, 4 * KIB))
+
+
+@scenario(Nodes)
+def small_cost(turn):
+    """three copies, 32 clients spread over all nodes; PUT of 4 KiB until all its copies are on disk"""
+    for servers in 3, 15:
+        with turn.cluster(servers, copies=3) as cluster:
+            load = Load(cluster, server=None)
+            load.run(Load.put, files("warm", 1000, 4 * KIB))
+            cluster.await_copies(1000)
+            before = cluster.processor_seconds()
+            load.run(Load.put, files("small", 3000, 4 * KIB))
+            cluster.await_copies(4000)
+            yield f"{servers} nodes: processor time of all, ms", 1000 * (cluster.processor_seconds() - before) / 3000
+
+
 @scenario(Nodes)
 def repair(turn):
     """three nodes, two copies, 50 ms; a fourth node joins, and then another one is destroyed and forgotten"""

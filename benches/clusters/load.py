@@ -1,5 +1,6 @@
 """The clients. They run in a process of their own, so that they do not hold up the packets of delayed links."""
 
+import itertools
 import multiprocessing
 import random
 import socket
@@ -26,22 +27,23 @@ def content(name, size):
 
 
 class Load:
-    """Requests to one server."""
+    """Requests to one server. If that is `None`, concurrent clients take the servers in turn."""
 
     _process = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
 
     def __init__(self, product, server=0):
-        self.authority, self.key = product.authorities[server], product.key
+        self.authorities = product.authorities if server is None else [product.authorities[server]]
+        self.authority, self.key = self.authorities[0], product.key
 
     def run(self, method, *arguments):
         return self._process.submit(method, self, *arguments).result()
 
     def _each(self, items, clients, request):
         """Makes a request for each item. Returns the seconds for all of them, and the results."""
-        own = threading.local()
+        own, authorities = threading.local(), itertools.cycle(self.authorities)
 
         def send(item):
-            own.client = getattr(own, "client", None) or Client(self.authority, 600, self.key)
+            own.client = getattr(own, "client", None) or Client(next(authorities), 600, self.key)
             return request(own.client, item)
 
         with ThreadPoolExecutor(clients) as pool:

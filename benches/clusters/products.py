@@ -164,6 +164,10 @@ class Nodes(Product):
         self.await_repair()
         return du(*(node.data for node in self.nodes)) - sum(node.placement()["cached_bytes"] for node in self.nodes)
 
+    def processor_seconds(self):
+        fields = [Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split() for node in self.nodes]
+        return sum(int(row[11]) + int(row[12]) for row in fields) / os.sysconf("SC_CLK_TCK")
+
     def kill(self, server):
         self.nodes[server].stop()
 

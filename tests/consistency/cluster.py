@@ -161,15 +161,15 @@ class Cluster:
         return [node for node in self.nodes if node.process and not node.is_paused]
 
     def is_whole(self):
-        """Whether all nodes see each other, and agree that they and no others are the voters."""
+        """Whether all nodes see each other, and agree that they and no others are the voters, up to seven."""
         if not all(node.has_network() for node in self.nodes):
             return False
         statuses = [node.status() for node in self.nodes]
         ids = {status["id"] for status in statuses}
-        return all(
-            status["epoch"] and set(status["epoch"]["voters"]) == ids and status["live_members"] == len(ids)
-            for status in statuses
-        )
+        if not all(status["epoch"] and status["live_members"] == len(ids) for status in statuses):
+            return False
+        voters, *others = {frozenset(status["epoch"]["voters"]) for status in statuses}
+        return not others and voters <= ids and len(voters) == min(len(ids), 7)
 
     def add_node(self, host, *flags):
         node = Member(len(self.nodes), host, self.nodes[0].binary, self.folder)
