@@ -35,7 +35,7 @@ const AMONG_OWNERS: [Bug; 9] = [
 ];
 
 /// The bugs that show soonest where clients compete for a lock.
-const AMONG_LOCKS: [Bug; 4] = [Bug::LogOutranked, Bug::VisibleEarly, Bug::KeyUnchecked, Bug::RejectedEarly];
+const AMONG_LOCKS: [Bug; 3] = [Bug::LogOutranked, Bug::VisibleEarly, Bug::KeyUnchecked];
 
 /// The bugs that random clients of strong buckets reveal.
 const IN_STRONG_BUCKETS: [Bug; 18] = [

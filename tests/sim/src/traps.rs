@@ -13,7 +13,7 @@ use gossip_cdn_protocol::planted::Bug;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_protocol::{BlobId, Command};
 
-use crate::client::{ClientRequest, STRONG};
+use crate::client::{self, ClientRequest, STRONG};
 use crate::faults::Plan;
 use crate::plant::Plant;
 use crate::report::{Outcome, run};
@@ -36,10 +36,11 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 41] = [
+pub const TRAPS: [Trap; 42] = [
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
     Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
     Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
+    Trap { plant: Plant::Core(Bug::RejectedEarly), script: a_crash_undoes_the_plain_release_of_a_lock },
     Trap { plant: Plant::Core(Bug::BarrierJoined), script: a_read_comes_while_an_older_barrier_waits },
     Trap { plant: Plant::Core(Bug::BarrierOldEpoch), script: new_voters_write_without_half_of_the_old_ones },
     Trap { plant: Plant::Core(Bug::SilentVoterAnswers), script: a_voter_has_forgotten_its_vote },
@@ -167,6 +168,26 @@ fn a_copy_of_a_request_arrives_after_the_tail(world: &mut World) {
     outlast_the_tail(world, 2);
     world.release(0, Kind::Submit);
     world.run_for(5 * SECOND);
+}
+
+/// A conditional release comes while the plain one waits for the coordinator's disk.
+fn a_crash_undoes_the_plain_release_of_a_lock(world: &mut World) {
+    three_voters(world, Retention::default());
+    let lock = client::key("lock");
+    let take = ClientRequest::put_key("lock", 1, 10).over(None);
+    let release = ClientRequest::delete(lock).in_bucket().over(take.hash());
+    world.write_and_wait(0, ClientRequest::make_bucket());
+    world.write_and_wait(0, take);
+    world.run_for(2 * SECOND);
+    world.slow_disk(0, 10_000);
+    world.write(0, ClientRequest::delete(lock).in_bucket());
+    world.write(1, release);
+    world.run_for(SECOND / 4);
+    world.crash(0, Unsynced::Keep(0));
+    world.slow_disk(0, 1);
+    world.start(0);
+    world.run_for(20 * SECOND);
+    world.require(!world.record(1, lock).is_live(), "a lock is stuck although its client has released it");
 }
 
 fn a_read_comes_while_an_older_barrier_waits(world: &mut World) {

@@ -347,6 +347,11 @@ impl World {
         self.hosts[host].slanders = lies;
     }
 
+    /// Lets each further fsync of a host take so many times as long as usual.
+    pub fn slow_disk(&mut self, host: usize, times: u64) {
+        self.hosts[host].slowdown = times;
+    }
+
     /// Cuts these hosts off from all others, and returns a number for [`Self::mend`].
     pub fn split(&mut self, side: impl IntoIterator<Item = usize>) -> u64 {
         let side: BTreeSet<usize> = side.into_iter().collect();

@@ -276,7 +276,7 @@ impl World {
             Event::Relief(host) => {
                 self.network.slow_down(host, None);
                 let host = &mut self.hosts[host];
-                (host.lies, host.slow, host.full, host.doomed, host.slanders) = (false, false, false, false, false);
+                (host.lies, host.slowdown, host.full, host.doomed, host.slanders) = (false, 1, false, false, false);
                 host.disk.fill(false);
             }
             Event::BootstrapUp => self.registry.down = false,

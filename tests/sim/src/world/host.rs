@@ -106,8 +106,8 @@ pub(super) struct Host {
     pub(super) announced: u64,
     /// It sends wrong bytes.
     pub(super) lies: bool,
-    /// Its disk is slow.
-    pub(super) slow: bool,
+    /// Its disk takes so many times as long as usual.
+    pub(super) slowdown: u64,
     /// Its disk has no room for payloads.
     pub(super) full: bool,
     /// It lies in its own name.
@@ -172,7 +172,7 @@ impl Host {
             shadow: BTreeMap::new(),
             announced: 0,
             lies: false,
-            slow: false,
+            slowdown: 1,
             full: false,
             slanders: false,
             deceives: None,
@@ -401,6 +401,6 @@ impl World {
     pub(super) fn fsync(&mut self, number: usize) -> u64 {
         let usual = self.plan.fsync;
         let drawn = self.rng.random_range(usual / 2..usual * 2);
-        if self.hosts[number].slow { drawn * 10 } else { drawn }
+        drawn * self.hosts[number].slowdown
     }
 }

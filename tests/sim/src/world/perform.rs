@@ -302,7 +302,7 @@ impl World {
         self.check_released(number);
         if self.hosts[number].disk.begin() {
             let took = self.fsync(number);
-            if self.hosts[number].slow {
+            if self.hosts[number].slowdown > 1 {
                 self.acted(FaultKind::SlowDisk);
             }
             let generation = self.hosts[number].this_generation();

@@ -234,7 +234,7 @@ impl World {
             FaultKind::CrashLosing => self.hosts[host].doomed = true,
             FaultKind::DiskFault => self.refuse_persist(host),
             FaultKind::SlowDisk => {
-                self.hosts[host].slow = true;
+                self.slow_disk(host, 10);
                 self.relieve_later(host);
             }
             FaultKind::WrongBytes => {
