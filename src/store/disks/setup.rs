@@ -169,9 +169,13 @@ impl Shared {
     /// Has the files of a disk moved. Returns whether none is left, apart from those of an earlier node.
     fn try_emptying(&self, disk: &Arc<Disk>) -> Result<bool, DiskError> {
         let refusal = |why: &str| DiskError::new(&disk.path, why);
-        if !disk.is_online() {
-            return Err(refusal("it is offline, so its files cannot be moved. Bring it back, or give them up with --force"));
-        }
+        // A disk counts as online until the next probe, also if it has just been unmounted.
+        let require_mounted =
+            || match disk.is_online() && marker::find(&disk.path).is_ok_and(|found| found.is_some_and(|its| its.id == disk.id)) {
+                true => Ok(()),
+                false => Err(refusal("it is offline, so its files cannot be moved. Bring it back, or give them up with --force")),
+            };
+        require_mounted()?;
         if disk.takes_files() {
             let others = self.writable_disks().into_iter().filter(|(other, ..)| other.id != disk.id);
             if others.map(|(_, usage, room)| room + usage.cached_bytes).sum::<u64>() < self.usage_of(disk).bytes {
@@ -195,12 +199,7 @@ impl Shared {
             }
         }
         // An unmounted disk has empty shelves too.
-        marker::find(&disk.path)
-            .ok()
-            .flatten()
-            .filter(|marked| marked.id == disk.id)
-            .map(|_| true)
-            .ok_or_else(|| refusal("it is not mounted"))
+        require_mounted().map(|()| true)
     }
 
     /// Writes a new marker.

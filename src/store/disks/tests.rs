@@ -62,15 +62,18 @@ impl Machine {
 
     /// Ends the background work, and waits until nothing but the fixture uses the store or its disks.
     async fn stop(self) -> (Fixture, Arc<TempDir>) {
-        self.watching.abort();
-        let shared = &self.fixture.store.shared;
-        // The writer has two.
-        eventually("the turns have ended", || Arc::strong_count(shared) == 3).await;
-        let disks = std::mem::take(&mut *shared.disks.further.write());
+        self.end_turns().await;
+        let disks = std::mem::take(&mut *self.store().shared.disks.further.write());
         for disk in disks {
             eventually("the disk is idle", || Arc::strong_count(&disk) == 1).await;
         }
         (self.fixture, self.mounts)
+    }
+
+    async fn end_turns(&self) {
+        self.watching.abort();
+        // The writer has two.
+        eventually("the turns have ended", || Arc::strong_count(&self.store().shared) == 3).await;
     }
 
     async fn restarted(self, limits: &[u64]) -> Self {
@@ -373,12 +376,12 @@ async fn a_disk_that_is_away_is_neither_replaced_nor_removed_and_one_that_has_ju
     let machine = Machine::new(&[64, 64]);
     let all = machine.put_many(4, LARGE).await;
     machine.unmount(0);
-    eventually("its files are missing", || machine.store().usage().damaged == 2).await;
+    eventually("its files are missing", || machine.states()[0] == DiskState::Offline && machine.listed()[0] == 0).await;
     let remove = || machine.store().remove_disk(&machine.path(0), false);
     assert!([machine.add(0, MIB), remove()].iter().all(|result| result.as_ref().is_err_and(|error| error.to_string().contains("--force"))));
 
     // Without its turns, the store does not learn of the files that return.
-    machine.watching.abort();
+    machine.end_turns().await;
     machine.mount(0);
     let shared = &machine.store().shared;
     eventually("it is online", || {
@@ -390,6 +393,16 @@ async fn a_disk_that_is_away_is_neither_replaced_nor_removed_and_one_that_has_ju
     let machine = machine.restarted(&[]).await;
     eventually("it is removed", || machine.store().remove_disk(&machine.path(0), false).is_ok() && machine.states().len() == 1).await;
     assert!(all.iter().all(|bytes| machine.has(bytes)));
+}
+
+#[tokio::test]
+async fn a_disk_is_not_emptied_between_its_unmounting_and_the_next_probe() {
+    let machine = Machine::new(&[64, 64]);
+    machine.put_many(2, LARGE).await;
+    machine.end_turns().await;
+    machine.unmount(0);
+    assert!(machine.store().remove_disk(&machine.path(0), false).unwrap_err().to_string().contains("--force"));
+    assert_eq!(machine.store().disks()[0].limit, Some(64 * MIB));
 }
 
 #[tokio::test]
