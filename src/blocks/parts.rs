@@ -78,7 +78,7 @@ impl Blocks {
         }
         let remove = |write| async move {
             match self.driver.write(write, Some(generation)).await {
-                Ok(_) | Err(WriteError::Rejected(Rejection::Deleted(_))) => Ok(()),
+                Ok(_) | Err(WriteError::Rejected(Rejection::Deleted(_) | Rejection::Unknown)) => Ok(()),
                 Err(error) => Err(Error::Write(error)),
             }
         };

@@ -149,6 +149,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
         vec![version(&status), storage::disk(status.disk.as_ref()), storage::damage(&status.damage), storage::copies(placement)];
     findings.extend(status.disks.0.iter().map(|(path, disk)| storage::further_disk(path, disk)));
     findings.extend(storage::damaged_records(&status));
+    findings.extend(storage::dropped_objects(&status));
     findings.extend(storage::corrected_bits(&status.damage));
     findings.extend(storage::rebuilt_indexes(&status.damage));
     findings.extend(placement.and_then(|placement| data::code(placement, stored)));

@@ -31,6 +31,7 @@ use flags::read_file;
 use gossip_cdn_dns::DnsConfig;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_protocol::log::epoch::MAX_VOTERS;
+use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
 use gossip_cdn_protocol::model::member::{MAX_ADDRESS, MAX_NAME, is_base_url, is_node_name};
@@ -189,6 +190,8 @@ pub struct NodeConfig {
     pub placement: PlacementConfig,
     /// How often the scrub runs, and how fast.
     pub scrub: Pace,
+    /// How much of the log is kept, and for how long tombstones are.
+    pub retention: Retention,
     /// Memory for the database's pages, in bytes.
     pub cache_bytes: usize,
     /// Threads that serve HTTP; one for each processor if `None`.
@@ -301,6 +304,10 @@ impl NodeConfig {
                 zone: flags.zone.or(file.zone),
                 repair_rate: flags.repair_rate.or(file.repair_rate).unwrap_or(REPAIR_RATE).0,
             },
+            retention: flags
+                .keep_tombstones
+                .or(file.keep_tombstones)
+                .map_or_else(Retention::default, |span| Retention { tombstones: span.0, ..Retention::default() }),
             scrub: Pace {
                 interval: Some(scrub_interval).filter(|interval| !interval.is_zero()),
                 rate: within("--scrub-rate", scrub_rate, SCRUB_RATE_LEAST, Size(u64::MAX))?.0,

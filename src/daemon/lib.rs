@@ -374,7 +374,7 @@ fn core_config(
         standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
         voters: config.voters,
         votes: config.votes,
-        retention: Default::default(),
+        retention: config.retention,
         is_newcomer: enrolment::newcomer::is_marked(dir),
         credentials: identity.clone().credentials().map(|credentials| Credentials { name, ..credentials }),
     }
@@ -394,6 +394,8 @@ fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeCo
     jobs.spawn("scrub", move || scrubber.run());
     let trimmer = Trimmer::new(store.clone());
     jobs.spawn("trim", move || trimmer.run());
+    let dropping = store.clone();
+    jobs.spawn("dropped-objects", move || dropping.watch_dropped(wall));
     let watched = store.clone();
     jobs.spawn("payload-files", move || watched.watch_disks());
     let (inheriting, driver) = (store.clone(), driver.clone());

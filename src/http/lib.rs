@@ -177,6 +177,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(health::health);
     routes.add(health::at_risk);
     routes.add(salvage::salvage);
+    routes.add(salvage::list_dropped);
     routes.add(recovery::recover);
     routes.add(backup::backup);
     routes.add(events::events);

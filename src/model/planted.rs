@@ -260,6 +260,22 @@ bugs! {
     HomeNotNotified = "home-not-notified",
     /// A node that has missed purges keeps its cache.
     PurgeGapIgnored = "purge-gap-ignored",
+    /// A version below the floor is taken from any node.
+    NoRefusal = "no-refusal",
+    /// An incomplete node says that its records are complete.
+    IncompleteVouches = "incomplete-vouches",
+    /// A catch-up drops a version that the source lacks, although it is above the floor.
+    DropAboveFloor = "drop-above-floor",
+    /// A catch-up does not adopt the floors of its source.
+    FloorNotAdopted = "floor-not-adopted",
+    /// A catch-up drops nothing.
+    NothingDropped = "nothing-dropped",
+    /// A catch-up drops a version without asking a second node.
+    NoWitness = "no-witness",
+    /// A node that has given up its catch-up still vouches for what it lacks.
+    GiverUpVouches = "giver-up-vouches",
+    /// A recovery does not begin with the survivor that has the greatest floor.
+    RecoveryBelowFloor = "recovery-below-floor",
 }
 
 std::thread_local! {

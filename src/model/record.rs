@@ -3,7 +3,7 @@
 //!
 //! A record is a multi-value register, a state-based CRDT (Shapiro et al., INRIA RR-7506). Concurrent writes are all
 //! kept as siblings, and readers see one deterministic winner. A delete is stored as a version too, called a tombstone.
-//! Tombstones are never garbage-collected.
+//! Only the tombstones of ordered writes are ever collected ([`floors`]).
 //!
 //! 1. No version in a record supersedes another one in it, according to their vector clocks.
 //! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order versions arrive.
@@ -13,6 +13,7 @@
 //!    recovery. Otherwise the last writer wins: the winner has the greatest hybrid logical clock timestamp, and the id
 //!    of the writing node breaks ties.
 
+pub mod floors;
 pub mod json;
 
 use serde::de::Error as _;

@@ -86,6 +86,13 @@ impl Summary {
         Self { partitions: Box::new([Root::default(); PARTITIONS]), total: Root::default(), sketch }
     }
 
+    /// The summary of the set that has these parts.
+    pub fn of(partitions: Box<[Root; PARTITIONS]>, sketch: Sketch) -> Self {
+        let mut total = Root::default();
+        partitions.iter().for_each(|root| total.join(*root));
+        Self { partitions, total, sketch }
+    }
+
     /// Adds an item.
     pub fn add(&mut self, item: Item) {
         self.sketch.insert(item.bits());

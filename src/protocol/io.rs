@@ -30,6 +30,7 @@ use crate::model::layout::retention::KeepingChange;
 use crate::model::layout::{CopyCounts, Layout, LayoutChange, LayoutError};
 use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::record::Record;
+use crate::model::record::floors::Floors;
 use crate::model::summary::Root;
 use crate::model::time::WallTime;
 use crate::model::version::VersionId;
@@ -152,8 +153,13 @@ pub enum Refusal {
 pub struct Persist {
     /// Its number.
     pub id: PersistId,
-    /// Records to replace.
+    /// Records to replace. An empty one is removed.
     pub records: Vec<RecordChange>,
+    /// The present time, if these records lose versions only because other nodes lack them. The store keeps those for a
+    /// while, so that an operator can salvage them.
+    pub dropped_at: Option<WallTime>,
+    /// The floors, if they changed.
+    pub floors: Option<Floors>,
     /// Members to replace.
     pub members: Vec<Member>,
     /// This node's incarnation, if it grew.
@@ -558,6 +564,8 @@ pub struct Counters {
     pub early_versions: u64,
     /// Times that this node caught up by comparing all its records.
     pub catch_ups: u64,
+    /// Tombstones that the floor has removed.
+    pub tombstones_collected: u64,
     /// Records received, by rumor or reconciliation.
     pub records_received: u64,
     /// Writes found concurrent with others.
@@ -679,6 +687,8 @@ pub enum Event {
     LogsApart(NodeId, Founding),
     /// This node found that another one has another batch in a slot, or learned more about it.
     LogForked(Fork),
+    /// A recovery has found no complete survivor with the greatest floor, so deleted objects may return.
+    FloorLost,
     /// A member's heartbeats have stopped, so this node calls it at once.
     Silent(NodeId),
 }

@@ -16,6 +16,7 @@
 //!    ids are not reused.
 
 mod apart;
+mod catch_up;
 mod commands;
 mod compatibility;
 mod guests;
@@ -32,6 +33,7 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod time;
+mod tombstones;
 mod trust;
 mod work;
 mod writes;
@@ -247,6 +249,7 @@ pub struct Node<S> {
     started: Instant,
     writes: Writes,
     repair: recovery::Repair,
+    removal: tombstones::Removal,
     /// Failed calls about the log that the replica has not heard of yet.
     unanswered: Vec<(NodeId, LogPurpose)>,
     uniqueness: Uniqueness,
@@ -348,6 +351,7 @@ impl<S: Store> Node<S> {
             started: now.instant,
             writes: Writes::new(store.pins()?, me.id, now.instant),
             repair: recovery::Repair::default(),
+            removal: tombstones::Removal::default(),
             unanswered: vec![],
             placement: Placement::new(config.placement, store.layout()?),
             zoned_layout: None,

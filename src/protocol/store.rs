@@ -11,13 +11,15 @@ use crate::log::outcome::Pin;
 use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
-use crate::model::ids::ContentHash;
+use crate::model::ids::{BlobId, ContentHash};
 use crate::model::item::{Item, KeyHash, RecordKey, first_key};
 use crate::model::layout::Layout;
 use crate::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use crate::model::object::archive::ObjectVersionId;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
+use crate::model::record::floors::{Floor, Floors};
+use crate::model::stamp::Stamp;
 use crate::model::summary::Summary;
 use crate::model::summary::sketch::SketchHasher;
 
@@ -76,6 +78,17 @@ pub trait Store {
             }
         }
         Ok(records)
+    }
+
+    /// The floors that were persisted last.
+    fn floors(&self) -> Result<Floors, StoreError>;
+
+    /// At most `limit` committed tombstones that this floor would remove, the oldest first.
+    fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError>;
+
+    /// Whether all records were checked for damage since the start.
+    fn is_verified(&self) -> bool {
+        true
     }
 
     /// Whether the payload is here durably.

@@ -48,8 +48,8 @@ pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed,
 pub use payloads::{Ack, Acks, Holds, HoldsAnswer, PayloadRequest, PayloadsRequest};
 pub use placement::{HandoffRequest, Keeps, MAX_COUNTED, MAX_REPORTED_SHARDS};
 pub use records::{
-    CellsAnswer, CellsRequest, Compared, Digest, ItemsAnswer, ItemsRequest, PartitionsAnswer, PartitionsRequest, RecordsAnswer,
-    RecordsRequest, SketchesAnswer, SketchesRequest,
+    CellsAnswer, CellsRequest, Compared, Completeness, Digest, ItemsAnswer, ItemsRequest, PartitionsAnswer, PartitionsRequest,
+    RecordsAnswer, RecordsRequest, SketchesAnswer, SketchesRequest,
 };
 use serde::{Deserialize, Serialize};
 pub use shards::{HashesRequest, Inventory, MAX_STRIPES, StripesRequest};
@@ -297,13 +297,13 @@ mod tests {
     #[test]
     fn packed_lists_read_back_and_hostile_ones_are_refused() {
         let items = vec![Item { key: KeyHash(1), state: StateHash(2) }, Item { key: KeyHash(u64::MAX), state: StateHash(0) }];
-        let items = ItemsAnswer { items, next: Some(9) };
+        let items = ItemsAnswer { items, next: Some(9), complete: None };
         let json = serde_json::to_string(&items).expect("serialises");
         assert_eq!(serde_json::from_str::<ItemsAnswer>(&json).expect("reads"), items);
         let cells = CellsAnswer { cells: vec![Cell { items: u128::MAX - 5, checks: 7, count: 0xff01 }, Cell::default()] };
         let json = serde_json::to_string(&cells).expect("serialises");
         assert_eq!(serde_json::from_str::<CellsAnswer>(&json).expect("reads"), cells);
-        let roots = PartitionsAnswer { roots: vec![Root { sum: 1 << 100, count: 3 }; PARTITIONS], applied: None };
+        let roots = PartitionsAnswer { roots: vec![Root { sum: 1 << 100, count: 3 }; PARTITIONS], complete: None };
         let json = serde_json::to_string(&roots).expect("serialises");
         assert_eq!(serde_json::from_str::<PartitionsAnswer>(&json).expect("reads"), roots);
         for hostile in [r#"{"items":"é"}"#, r#"{"items":"AAAA"}"#, r#"{"items":"AAAAAAAAAAAAAAAAAAAAAA=="}"#, r#"{"items":5}"#] {
@@ -325,8 +325,8 @@ mod tests {
         bad(sketches(&[1], MAX_CELLS + 1));
         bad(sketches(&(0..=u8::MAX).collect::<Vec<_>>(), 129));
         let bad = |answer: Answer| assert!(envelope(answer.clone()).validate(horizon()).is_err(), "{answer:?}");
-        bad(Answer::Partitions(PartitionsAnswer { roots: vec![], applied: None }));
-        bad(Answer::Items(ItemsAnswer { items: vec![Item::from_bits(2), Item::from_bits(1)], next: None }));
+        bad(Answer::Partitions(PartitionsAnswer { roots: vec![], complete: None }));
+        bad(Answer::Items(ItemsAnswer { items: vec![Item::from_bits(2), Item::from_bits(1)], next: None, complete: None }));
         bad(Answer::Exchange(Compared { cells: vec![Cell::default(); FIRST_CELLS], ..Compared::default() }));
         bad(Answer::Exchange(Compared { root: Some(Root::default()), sketch: Some(1), ..Compared::default() }));
     }

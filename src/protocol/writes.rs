@@ -17,6 +17,7 @@
 //! | `pins` | keeps the bytes on two disks until the write is decided |
 //! | `queue` | holds the requests, and forwards them to the coordinator |
 //! | `judge` | turns requests into the outcomes of one slot |
+//! | `floor` | raises the floor, below which tombstones are collected |
 //! | `barrier` | makes a read wait for all writes that were acknowledged before it |
 //! | `collection` | keeps bytes that a version which is not here yet may have taken over |
 //!
@@ -27,6 +28,7 @@
 mod barrier;
 mod collection;
 pub mod consistency;
+mod floor;
 mod judge;
 mod pins;
 mod queue;
@@ -40,6 +42,7 @@ use rand::rngs::ChaCha8Rng;
 
 use self::barrier::Barriers;
 use self::collection::{Collection, Transition};
+use self::floor::NextFloor;
 use self::pins::Pins;
 use self::queue::Queue;
 use self::requester::Requester;
@@ -70,6 +73,7 @@ pub(crate) struct Writes {
     queue: Queue,
     barriers: Barriers,
     collection: Collection,
+    floor: NextFloor,
     /// The voters whose last vote said that their disk is at its reserve.
     full_voters: BTreeSet<NodeId>,
 }
@@ -143,6 +147,10 @@ impl<S: Store> Context<'_, S> {
         Some(self.log.founding()?.writer_id(self.credentials.map(|credentials| credentials.node.network.id)))
     }
 
+    fn has_voting_guest(&self) -> bool {
+        self.members.others().map(|(member, _)| member).chain([self.members.me()]).any(Member::is_voting_guest)
+    }
+
     /// How many voters are not known to be dead.
     fn live_voters(&self) -> usize {
         self.log.voters().voters.iter().filter(|voter| **voter == self.me() || self.members.is_live(**voter)).count()
@@ -177,8 +185,8 @@ pub(crate) fn may_write(member: &Member, blob: BlobId) -> bool {
 impl Writes {
     /// Begins with the pins that the disk has.
     pub(crate) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
-        let (requester, queue, barriers, collection) = Default::default();
-        Self { requester, pins: Pins::new(pins, me, now), queue, barriers, collection, full_voters: BTreeSet::new() }
+        let (requester, queue, barriers, collection, floor) = Default::default();
+        Self { requester, pins: Pins::new(pins, me, now), queue, barriers, collection, floor, full_voters: BTreeSet::new() }
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
@@ -201,6 +209,7 @@ impl Writes {
         if self.collection.advance(cx, &self.barriers)? {
             self.barriers.on_own_read(cx, &mut self.queue);
         }
+        self.floor.advance(cx, &mut self.queue)?;
         self.queue.expire(cx);
         Ok(())
     }
@@ -218,9 +227,9 @@ impl Writes {
         let mut slot = judge::next_slot(cx, &mut self.queue, unmerged, is_majority_full)?;
         if let Some(slot) = slot.as_mut().filter(|_| is_planted(Bug::RefusalUnlogged)) {
             let list = slot.list.extract_if(.., |outcome| outcome.requester == cx.me() && outcome.verdict.version().is_none()).collect();
-            self.on_decided(0, &Outcomes { period: 0, list }, uuid::Uuid::nil());
+            self.on_decided(0, &Outcomes { list, ..Outcomes::default() }, uuid::Uuid::nil());
         }
-        Ok(slot)
+        Ok(slot.map(|slot| Outcomes { floor: self.floor.take(cx), ..slot }))
     }
 
     /// A slot of outcomes is decided, and goes to the disk with the next persist.

@@ -63,6 +63,8 @@ pub struct StatusResponse {
     pub blobs: u64,
     /// The number of deleted blobs.
     pub tombstones: u64,
+    /// The number of objects that were deleted while this node was away for long, and that it keeps for a day.
+    pub dropped: u64,
     /// The number of blobs with concurrent versions, including deleted blobs.
     pub conflicts: u64,
     /// The number of payloads (blob contents) stored on this node.

@@ -243,7 +243,7 @@ impl MultipartUploads {
     async fn close(&self, id: UploadId) -> Result<(), Error> {
         let record = id.record(self.buckets.owner);
         match self.blobs.write(&Principal::Admin, Write::new(Some(record), Change::Delete), None).await {
-            Ok(_) | Err(Error::Deleted(_)) => self.permits.release(id),
+            Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => self.permits.release(id),
             Err(error) => return Err(error),
         }
         if !id.is_ordered() {

@@ -6,6 +6,7 @@
 //! DIR/lock           locked while the store is open
 //! DIR/store.redb     the database: records, small payloads, members, messages, the node's private key
 //! DIR/store.sums     a checksum for each block of the database
+//! DIR/store.unchecked  present from a repair of the checksums until all records were checked
 //! DIR/journal        the write-ahead log: commits that are not yet durable in store.redb
 //! DIR/payloads/      large payloads, unless the node has further disks: see [`crate::disks::shelves`]
 //! DIR/partial/       partly transferred payloads
@@ -44,7 +45,7 @@ use crate::disks::disk::Disk;
 use crate::disks::shelves::{Shelf, remove};
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 18;
+pub(super) const FORMAT: u32 = 19;
 const FORMAT_FILE: &str = "store.json";
 
 /// Why a store does not open.

@@ -249,6 +249,8 @@ pub struct Usage {
     pub shards: u64,
     /// Shards whose files are damaged or gone. They count again if their disk returns.
     pub lost_shards: u64,
+    /// Objects that a catch-up has dropped, and that can still be salvaged.
+    pub dropped: u64,
     /// For each guest, the bytes of the live versions whose GUIDs name it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<OwnerId, u64>,
@@ -298,6 +300,8 @@ struct Shared {
     recent: Memtables,
     /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote something.
     counted: Mutex<Option<Summary>>,
+    /// Whether all records were checked since the opening.
+    is_verified: AtomicBool,
     hot: Hot,
     shard_hashes: shards::RecentHashes,
     /// The memory for the buffers of uploads, in bytes.

@@ -9,6 +9,7 @@
 //! 4. Corrupt records are removed ([`super::tables::rows`]), and the same commit marks the records as incomplete in the
 //!    log. Indexes that differ from the records are rebuilt. If the database is corrupt elsewhere or lacks a table,
 //!    the store refuses to open ([`Database::triage`]). If it does open, it returns only data that was really written.
+//!    A large store looks for damaged records and lost files after it has opened ([`super::tables::summary`]).
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
 //!    error are never written. The payloads of running uploads are not deleted.
 
@@ -33,6 +34,7 @@ use tokio::sync::mpsc;
 
 use super::database::checked::sums_path;
 use super::database::health::Health;
+use super::database::triage::unchecked_path;
 use super::database::{self, Database};
 use super::disks::{Disks, upkeep};
 use super::folder::faults::Faults;
@@ -78,11 +80,11 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
     };
     let database = Database::new(options.cache_bytes, health, faults);
     let hasher = ItemHasher::new(&options.cluster);
-    triage_if_due(&folder, &database, &hasher).map_err(refused)?;
+    let must_check = triage_if_due(&folder, &database, &hasher).map_err(refused)?;
     // redb panics on some kinds of damage.
     let db = unless_damaged(|| Ok(open_database(&folder, &database))).map_err(refused)??;
-    let FolderContent { journal, bytes, recent, damage, summary } =
-        unless_damaged(|| find(&folder, &db, &options, &hasher)).map_err(refused)?;
+    let FolderContent { journal, bytes, recent, damage, summary, is_verified } =
+        unless_damaged(|| find(&folder, &db, &options, &hasher, must_check)).map_err(refused)?;
     database.put(db);
     if !folder.database().exists() {
         at(dir, folder.publish_database())?;
@@ -117,6 +119,7 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
         usage: Mutex::new(usage.unwrap_or_default()),
         recent,
         counted: Mutex::new(Some(summary)),
+        is_verified: is_verified.into(),
         hot: Hot::new(options.cache_bytes / 2),
         shard_hashes: Default::default(),
         buffer_budget: Arc::new(tokio::sync::Semaphore::new(crate::upload::BUFFER_BUDGET)),
@@ -138,7 +141,8 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
         let rows = rows_of_entry(&shared.view()?, &identity, invited)?;
         committer.begin_generation(identity, unowned.into_iter().collect(), rows)?;
         sweep(&shared)?;
-        give_up_gone_files(&shared, &mut committer)
+        // Otherwise the first turn of the data folder does that.
+        if is_verified { give_up_gone_files(&shared, &mut committer) } else { Ok(()) }
     };
     unless_damaged(begin).map_err(refused)?;
     Ok((shared, requests, committer))
@@ -153,7 +157,9 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
         database::drop_page_cache(&File::open(path)?);
     }
     let db = unless_damaged(|| database.open(&folder.database()))?;
-    let FolderContent { journal, bytes, recent, damage, summary } = unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher))?;
+    let FolderContent { journal, bytes, recent, damage, summary, is_verified } =
+        unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher, true))?;
+    shared.is_verified.store(is_verified, Ordering::Relaxed);
     shared.recent.restart(recent);
     shared.journal_backlog.store(bytes, Ordering::Relaxed);
     shared.owed.store(reserve::growth(bytes, 0), Ordering::Relaxed);
@@ -188,11 +194,15 @@ fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
     Ok(())
 }
 
-/// Examines a closed database if one of its blocks has failed its checksum, or if it has no checksums.
-fn triage_if_due(folder: &Folder, database: &Database, hasher: &ItemHasher) -> Result<(), Error> {
+/// Examines a closed database if one of its blocks has failed its checksum, or if it has no checksums. Returns whether
+/// its records have to be checked because of this triage, or of an earlier one.
+fn triage_if_due(folder: &Folder, database: &Database, hasher: &ItemHasher) -> Result<bool, Error> {
     let path = folder.database();
     let is_due = path.exists() && (database.health.has_mismatch() || !sums_path(&path).exists());
-    if is_due { database.triage(&path, hasher) } else { Ok(()) }
+    if is_due {
+        database.triage(&path, hasher)?;
+    }
+    Ok(is_due || unchecked_path(&path).try_exists()?)
 }
 
 /// Opens the database, or creates one that does not have its name yet.
@@ -222,9 +232,11 @@ struct FolderContent {
     damage: DamageCounts,
     /// The summary of all records that are not damaged.
     summary: Summary,
+    /// Whether all records were checked.
+    is_verified: bool,
 }
 
-fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHasher) -> Result<FolderContent, Error> {
+fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHasher, must_check: bool) -> Result<FolderContent, Error> {
     let path = folder.journal();
     // A database without a name has no tables yet.
     let known = if folder.database().exists() { journal_key(db)? } else { None };
@@ -255,15 +267,20 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     tables::require_all(&db.begin_read()?)?;
     let recent = Memtables::of(rows, journal.sequence());
     let view = || recent.view(|| Ok(db.begin_read()?));
+    if !must_check && let Some(summary) = tables::summary::kept(&view()?, hasher.sketch())? {
+        return Ok(FolderContent { journal, bytes, recent, damage: DamageCounts::default(), summary, is_verified: false });
+    }
     let checked = rows::check(view, hasher)?;
     let is_right = checked.damaged.is_empty() && checked.matches_indexes(&view()?)?;
     let Checked { damaged, summary, .. } = checked;
     let counts =
         DamageCounts { records: damaged.len() as u64, indexes: u64::from(!is_right && damaged.is_empty()), ..DamageCounts::default() };
-    let mut found = FolderContent { journal, bytes, recent, damage: counts, summary };
+    let mut found = FolderContent { journal, bytes, recent, damage: counts, summary, is_verified: true };
     if !is_right {
         found.repair(db, &damaged, hasher)?;
     }
+    // If it stays, the next start only takes longer.
+    std::fs::remove_file(unchecked_path(&folder.database())).ok();
     Ok(found)
 }
 

@@ -10,10 +10,11 @@ use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::record::floors::{Floor, Floors};
 use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::model::summary::sketch::SketchHasher;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, ContentHash, Record, StoreError};
+use gossip_cdn_protocol::{BlobId, ContentHash, Record, Stamp, StoreError};
 use redb::Error;
 use uuid::Uuid;
 
@@ -68,10 +69,14 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    fn count(&self, _: &SketchHasher) -> Result<Summary, StoreError> {
+    fn count(&self, hasher: &SketchHasher) -> Result<Summary, StoreError> {
         // The opening counted all records already: do not read them twice.
         let counted = self.shared.counted.lock().take();
         let look = || {
+            if let Some(summary) = tables::summary::kept(&self.shared.view()?, hasher)? {
+                return Ok(summary);
+            }
+
             let Checked { damaged, summary, .. } = rows::check(|| self.shared.view(), &self.shared.hasher)?;
             // The error makes the runtime reopen the store, which removes these rows and notes their loss.
             if damaged.is_empty() { Ok(summary) } else { Err(Error::Corrupted("a stored record is corrupt".to_owned())) }
@@ -94,6 +99,23 @@ impl gossip_cdn_protocol::Store for Store {
             }
             Ok(records)
         })
+    }
+
+    fn floors(&self) -> Result<Floors, StoreError> {
+        reading(|| self.shared.view()?.meta(tables::FLOORS)).map(Option::unwrap_or_default)
+    }
+
+    fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
+        let first = tables::collectable_bytes(Floor { stamp: Stamp(0), ..floor }, BlobId(Uuid::nil()));
+        let last = tables::collectable_bytes(floor, BlobId(Uuid::max()));
+        reading(|| {
+            let view = self.shared.view()?;
+            view.range(tables::COLLECTABLE, &first..=&last)?.take(limit).map(|row| Ok(tables::collectable_of(row?.0.value()))).collect()
+        })
+    }
+
+    fn is_verified(&self) -> bool {
+        self.shared.is_verified.load(Ordering::Relaxed)
     }
 
     fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {

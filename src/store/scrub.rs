@@ -104,6 +104,8 @@ impl Scrubber {
     }
 
     async fn work(&mut self) -> Result<Infallible, StoreError> {
+        let store = self.store.clone();
+        spawn_blocking(move || store.verify_records()).await.map_err(broken)??;
         if self.fresh {
             self.keep().await?;
             self.fresh = false;

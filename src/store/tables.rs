@@ -5,17 +5,20 @@
 //! 3. Keys sort by their bytes. Numbers in keys are big-endian, so they sort numerically.
 
 pub(super) mod digest;
+pub(super) mod dropped;
 pub(super) mod encoding;
 pub(super) mod events;
 pub(super) mod indexes;
 pub(super) mod inline;
 pub(super) mod retained;
 pub(super) mod rows;
+pub(super) mod summary;
 mod unfinished;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::log::outcome::{Pin, RequestId};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
+use gossip_cdn_protocol::model::record::floors::Floor;
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
 use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
 use uuid::Uuid;
@@ -176,6 +179,12 @@ tables! {
     40 SHARD_FILES: &[u8; 32] => (&[u8; 32], &[u8]), "shard_files_v1";
     /// The batches of bucket events that wait for their delivery: see [`events`].
     41 EVENTS: &[u8] => (), "events_v1";
+    /// The tombstones that a floor may remove, by their log, their stamp and their GUID.
+    42 COLLECTABLE: &[u8; 40] => (), "collectable_v1";
+    /// The objects that a catch-up has dropped, by record key, with the time: see [`dropped`].
+    43 DROPPED: &[u8; 24] => (u64, &[u8]), "dropped_v1";
+    /// The summary of the records in a large database: see [`summary`].
+    44 SUMMARY: u8 => &[u8], "summary_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {
@@ -213,6 +222,8 @@ pub(super) const CREDENTIALS: &str = "admission";
 pub(super) const CONTACTS: &str = "contacts";
 /// In [`META`]: the ledger of access keys, JSON.
 pub(super) const LEDGER: &str = "access-keys";
+/// In [`META`]: the floors of the logs, JSON.
+pub(super) const FLOORS: &str = "floors";
 /// In [`META`]: the layout, JSON.
 pub(super) const LAYOUT: &str = "layout";
 /// In [`META`]: the counters of [`super::Usage`], JSON.
@@ -248,6 +259,17 @@ pub(super) fn stamp_bytes(stamp: Stamp, blob: BlobId) -> StampBytes {
 /// The blob in a key of an index by stamp.
 pub(super) fn stamp_blob(bytes: &StampBytes) -> BlobId {
     BlobId(Uuid::from_bytes(halves::<8, 16>(bytes).1))
+}
+
+/// The key of a tombstone that this floor is the lowest to remove.
+pub(super) fn collectable_bytes(floor: Floor, blob: BlobId) -> [u8; 40] {
+    join(floor.log.0.as_bytes(), &stamp_bytes(floor.stamp, blob))
+}
+
+/// The stamp and the blob in such a key.
+pub(super) fn collectable_of(bytes: &[u8; 40]) -> (Stamp, BlobId) {
+    let (_, rest) = halves::<16, 24>(bytes);
+    (Stamp(u64::from_be_bytes(halves::<8, 16>(&rest).0)), stamp_blob(&rest))
 }
 
 /// The key of a claim on a payload.

@@ -14,6 +14,7 @@ pub(super) mod memtable;
 use std::any::Any;
 use std::array;
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::ops::{Bound, Deref, RangeBounds};
 use std::sync::{Arc, Weak};
@@ -54,8 +55,8 @@ struct Frozen {
 
 impl Memtables {
     /// Begins with rows that the tables lack. They are from the commits before `next`.
-    pub(super) fn of(rows: Memtable, next: u64) -> Self {
-        Self { layers: RwLock::new(Layers { active: Arc::new(rows), frozen: None, next, readers: Arc::default() }) }
+    pub(super) fn of(rows: impl Into<Arc<Memtable>>, next: u64) -> Self {
+        Self { layers: RwLock::new(Layers { active: rows.into(), frozen: None, next, readers: Arc::default() }) }
     }
 
     /// Begins to read.
@@ -158,7 +159,8 @@ impl View {
         self.layers.iter().flatten().map(|layer| &**layer)
     }
 
-    fn stored<K: Key, V: Value>(&self, table: StoreTable<K, V>) -> Result<&ReadOnlyTable<K, V>, Error> {
+    /// A table without the rows in memory.
+    pub(super) fn stored<K: Key, V: Value>(&self, table: StoreTable<K, V>) -> Result<&ReadOnlyTable<K, V>, Error> {
         let unknown = || Error::Corrupted("a read refers to an unknown database table".to_owned());
         let place = self.open.get(usize::from(table.number)).ok_or_else(unknown)?;
         if place.get().is_none() {
@@ -166,6 +168,15 @@ impl View {
             drop(place.set(Box::new(self.transaction.open_table(table.definition)?)));
         }
         place.get().and_then(|open| open.downcast_ref()).ok_or_else(unknown)
+    }
+
+    /// The rows of a table that are only in memory.
+    pub(super) fn recent_rows(&self, table: u8) -> BTreeMap<Bytes, Option<Bytes>> {
+        let mut rows = BTreeMap::new();
+        for layer in self.layers.iter().rev().flatten() {
+            rows.extend(layer.range(table, (Bound::Unbounded, Bound::Unbounded), self.before, false));
+        }
+        rows
     }
 
     /// The value of a key.

@@ -51,9 +51,7 @@ class Member(harness.Node):
         self.number = number
         self.is_paused = False
         if has_fake_clock:
-            self.set_clock(0)
-            self.environment |= {"LD_PRELOAD": _libfaketime(), "FAKETIME_TIMESTAMP_FILE": self._clock}
-            self.environment |= {"FAKETIME_CACHE_DURATION": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+            self.use_fake_clock(0)
 
     def __str__(self):
         return f"node {self.number}"
@@ -67,6 +65,12 @@ class Member(harness.Node):
     def set_paused(self, is_paused):
         self.is_paused = is_paused
         self.process.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
+
+    def use_fake_clock(self, offset):
+        """Call it while the node is stopped."""
+        self.set_clock(offset)
+        self.environment |= {"LD_PRELOAD": _libfaketime(), "FAKETIME_TIMESTAMP_FILE": self._clock}
+        self.environment |= {"FAKETIME_CACHE_DURATION": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
     def set_clock(self, offset):
         """When libfaketime next reads its file, the node's wall clock jumps to so many seconds after the true time."""

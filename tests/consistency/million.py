@@ -11,13 +11,13 @@ import os
 import random
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+from bulk import CONNECTIONS, Bulk, rounds
 from client import BUCKET
 from cluster import Cluster, Member, argument_parser, wait_until
 from harness import expect, now
@@ -25,30 +25,16 @@ from network import Network
 
 # Seconds that an answer may take, and seconds from `forget` until the operator must know.
 ANSWER_LIMIT, LOSS_LIMIT = 1, 60
-# One key may use 192 of the default 256 places for uploads.
-CONNECTIONS = 192
 # These objects are large enough to be stored as files.
 DOOMED = {f"doomed{number}": random.randbytes(100_000) for number in range(5)}
 
 
 def upload(node, numbers):
-    """Sends one upload on each connection, and then reads the answers, so that the uploads share an fsync."""
-    host, port = node.authority.split(":")
-    streams = [socket.create_connection((host, int(port))).makefile("rwb") for _ in range(CONNECTIONS)]
-    head = f"HTTP/1.1\r\nHost: {node.authority}\r\nAuthorization: Bearer {node.bearer}\r\nContent-Length: 100\r\n\r\n"
-    for first in range(0, len(numbers), CONNECTIONS):
-        batch = list(zip(streams, numbers[first : first + CONNECTIONS]))
-        for stream, number in batch:
-            stream.write(f"PUT /{BUCKET}/objects/{number:07} {head}{number:100}".encode())
-            stream.flush()
-        for stream, number in batch:
-            status, length = stream.readline(), 0
-            while line := stream.readline().strip().lower():
-                length = int(line.split(b":")[1]) if line.startswith(b"content-length:") else length
-            body = stream.read(length)
-            expect(status.split()[1] in (b"200", b"201"), f"upload {number} failed: {status} {body}")
-        if batch[0][1] % 100_000 < CONNECTIONS:
-            print(f"{now():.0f} s: {batch[0][1]} objects")
+    bulk = Bulk(node)
+    for batch in rounds(numbers):
+        bulk.exchange(bulk.native("PUT", f"/{BUCKET}/objects/{number:07}", f"{number:100}") for number in batch)
+        if batch[0] % 100_000 < CONNECTIONS:
+            print(f"{now():.0f} s: {batch[0]} objects")
 
 
 def fill(node, count):

@@ -55,6 +55,15 @@ pub(super) fn damaged_records(status: &StatusResponse) -> Option<Finding> {
     })
 }
 
+/// Counts the objects that the node has dropped because the others no longer had them. That is no fault.
+pub(super) fn dropped_objects(status: &StatusResponse) -> Option<Finding> {
+    let objects = counted(Some(status.dropped).filter(|count| *count > 0)?, "object");
+    let detail = format!(
+        "dropped {objects} that the network deleted while this node was away; `gossip-cdn data salvage --dropped` lists them for a day"
+    );
+    Some(Finding::fine("records", detail))
+}
+
 /// How full this node is, and whether it is still moving copies.
 pub(super) fn copies(placement: Option<&PlacementResponse>) -> Finding {
     let Some(placement) = placement else {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
+use gossip_cdn_model::BlobId;
 
 use super::{FilePages, Listing};
 use crate::address::BlobName;
@@ -25,6 +26,9 @@ pub struct SalvageArgs {
     /// Replace the files. Without this flag, the command only lists the older versions
     #[arg(long)]
     yes: bool,
+    /// Instead of lost files, take the objects that this node has dropped because they were deleted while it was away
+    #[arg(long)]
+    dropped: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -34,6 +38,7 @@ struct Salvage<'a> {
     screen: &'a Screen,
     client: Client,
     is_confirmed: bool,
+    takes_dropped: bool,
     /// How many files have an older version.
     found: usize,
     tally: Tally,
@@ -42,7 +47,11 @@ struct Salvage<'a> {
 impl Salvage<'_> {
     /// Prints the older version of a file, or the reason why there is none. Fails only if the next file would fail too.
     async fn file(&mut self, id: &str, name: &str) -> Result<(), CommandError> {
-        match self.client.change(Method::POST, &format!("/-/salvage/{id}?confirm={}", self.is_confirmed)).await {
+        match self
+            .client
+            .change(Method::POST, &format!("/-/salvage/{id}?confirm={}&dropped={}", self.is_confirmed, self.takes_dropped))
+            .await
+        {
             Ok(older) => {
                 self.found += 1;
                 self.screen.raw(&rows([&older]))?;
@@ -57,14 +66,23 @@ impl Salvage<'_> {
     }
 }
 
-pub(crate) async fn run(screen: &Screen, SalvageArgs { files, yes, connection }: SalvageArgs) -> Outcome {
+pub(crate) async fn run(screen: &Screen, SalvageArgs { files, yes, dropped, connection }: SalvageArgs) -> Outcome {
     let client = connection.admin().await?;
-    let mut salvage = Salvage { screen, client: client.clone(), is_confirmed: yes, found: 0, tally: Tally::default() };
+    let mut salvage =
+        Salvage { screen, client: client.clone(), is_confirmed: yes, takes_dropped: dropped, found: 0, tally: Tally::default() };
     salvage.client.time_limit = COPYING;
     for name in &files {
         salvage.file(&client.resolve(name).await?.id.to_string(), "").await?;
     }
-    if files.is_empty() {
+    if files.is_empty() && dropped {
+        let mut ids: Vec<BlobId> = client.json("/-/dropped").await?;
+        while let Some(&last) = ids.last() {
+            for id in ids {
+                salvage.file(&id.to_string(), "").await?;
+            }
+            ids = client.json(&format!("/-/dropped?after={last}")).await?;
+        }
+    } else if files.is_empty() {
         let mut pages = FilePages::new(&client, Listing::Lost);
         while let Some(page) = pages.next_page().await? {
             for file in &page.blobs {
@@ -72,11 +90,13 @@ pub(crate) async fn run(screen: &Screen, SalvageArgs { files, yes, connection }:
             }
         }
     }
+    let (to_do, done) = match dropped {
+        true => ("upload these objects again", "dropped objects that were uploaded again"),
+        false => ("replace the lost files with these older versions", "lost files that were replaced with an older version"),
+    };
     if !yes && salvage.found > 0 {
-        return Err(CommandError::Usage(
-            "nothing was changed. To replace the lost files with these older versions, run this command again with --yes".into(),
-        ));
+        return Err(CommandError::Usage(format!("nothing was changed. To {to_do}, run this command again with --yes")));
     }
-    screen.note(&format!("lost files that were replaced with an older version: {}", salvage.found));
+    screen.note(&format!("{done}: {}", salvage.found));
     Ok(salvage.tally)
 }

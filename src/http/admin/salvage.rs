@@ -1,9 +1,9 @@
-//! `POST /-/salvage/{id}`, which replaces a lost file with an older version.
+//! `POST /-/salvage/{id}`, which replaces a lost file with an older version, and `GET /-/dropped`.
 //!
 //! It needs the admin right, because it shows content that a writer has replaced, perhaps on purpose.
 
 use actix_web::web::{Data, Path, Query};
-use actix_web::{HttpRequest, HttpResponse, post};
+use actix_web::{HttpRequest, HttpResponse, get, post};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_server::request::client_of;
@@ -23,6 +23,9 @@ pub(crate) struct SalvageQuery {
     /// Set to `true` to replace the file. Otherwise the node only describes the older version.
     #[serde(default)]
     confirm: bool,
+    /// Take the object that this node has dropped, instead of an older version of a lost file.
+    #[serde(default)]
+    dropped: bool,
 }
 
 /// Replaces a lost blob or object with its newest older version whose content some node still has.
@@ -44,10 +47,26 @@ pub(crate) async fn salvage(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let (blob, base_url) = (id.parse::<BlobId>()?, base_url_of(&request, &service.settings));
-    let survivor = service.find_survivor(blob).await?;
+    let survivor = if query.dropped { service.find_dropped(blob)? } else { service.find_survivor(blob).await? };
     let older = BlobResponse::new(&base_url, blob, survivor.version, Some(&survivor.payload), service.now());
     if query.confirm {
         Box::pin(service.salvage(principal(&request), client_of(&request), survivor)).await?;
     }
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(older))
+}
+
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DroppedQuery {
+    /// The last id of the previous page.
+    after: Option<String>,
+}
+
+/// Lists the objects that this node has dropped within the last day, because they were deleted while it was away.
+#[utoipa::path(tag = "node", params(DroppedQuery), responses(
+    (status = 200, description = "The next ids; empty after the last one", body = Vec<String>)))]
+#[get("/-/dropped")]
+pub(crate) async fn list_dropped(_may: MayAdmin, query: Query<DroppedQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let after = query.after.as_deref().map(str::parse::<BlobId>).transpose()?;
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.dropped(after)?))
 }

@@ -28,6 +28,7 @@ use crate::object::Object;
 use crate::object::archive::{self, ObjectVersionId};
 use crate::planted::{Bug, is_planted};
 use crate::record::Record;
+use crate::record::floors::Floors;
 use crate::version::Version;
 
 /// A copy that is here durably.
@@ -197,6 +198,13 @@ fn archived_as(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
     let since = winner.archived_since()?;
     let is_replaced = since <= covered.written() && winner.written() != covered.written() && !is_planted(Bug::ArchiveNotAwaited);
     is_replaced.then_some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
+}
+
+/// The archived record for which `covered`, a version of `key`, stops waiting at the end of a catch-up. If it is not
+/// here then, it was destroyed, and its tombstone is collected.
+pub fn awaited_until_caught_up(key: BlobId, covered: &Version, floors: &Floors) -> Option<BlobId> {
+    let object = covered.object().filter(|_| covered.stamp <= floors.clock().greatest())?;
+    Some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
 }
 
 /// The GUID under which a null version is archived if it has lost a conflict; `None` for other versions. `blob` is any

@@ -132,6 +132,11 @@ impl Sketch {
         Self { hasher, cells: vec![Cell::default(); length.min(MAX_CELLS)] }
     }
 
+    /// The sketch that has these cells.
+    pub fn of(hasher: SketchHasher, cells: Vec<Cell>) -> Self {
+        Self { hasher, cells }
+    }
+
     /// Adds an item.
     pub fn insert(&mut self, item: u128) {
         self.apply(item, 1);

@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use crate::model::condition::Rejection;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::record::floors::Floor;
 use crate::model::record::version_size;
 use crate::model::version::{Version, VersionId};
 
@@ -23,13 +24,16 @@ pub struct RequestId {
     pub name: Uuid,
 }
 
-/// The contents of a slot of ordered writes. It may be empty, to begin a period or to close an open slot.
+/// The contents of a slot of ordered writes. It may be empty, to begin a period, raise the floor or close an open slot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
     /// The period of the slot. Periods count from 0, and each lasts for one or more slots.
     pub period: u64,
     /// The outcomes, in the order in which they take effect.
     pub list: Vec<Outcome>,
+    /// The new floor of the log, which takes effect after them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floor: Option<Floor>,
 }
 
 /// What became of one request. A request that changes archived objects has a further outcome for each, with its GUID.

@@ -18,6 +18,7 @@ use crate::log::ordered::MAX_AHEAD;
 use crate::log::outcome::{Outcomes, RequestId, Verdict};
 use crate::model::condition::Rejection;
 use crate::model::error::StoreError;
+use crate::model::stamp::Stamp;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
@@ -37,6 +38,8 @@ pub struct Retention {
     pub tail_bytes: usize,
     /// The fewest slots of the tail, from 1 to [`MAX_AHEAD`]. All nodes of a network must have the same number.
     pub slots: u64,
+    /// The floor passes a tombstone when it is this old.
+    pub tombstones: Duration,
 }
 
 impl Default for Retention {
@@ -48,6 +51,7 @@ impl Default for Retention {
             tail: Duration::from_hours(1),
             tail_bytes: 64 << 20,
             slots: MAX_AHEAD as u64,
+            tombstones: Duration::from_hours(1),
         }
     }
 }
@@ -83,6 +87,7 @@ pub struct Tail {
     period: u64,
     period_bytes: usize,
     period_began: Instant,
+    greatest_stamp: Stamp,
 }
 
 impl Tail {
@@ -105,6 +110,11 @@ impl Tail {
     /// About how many bytes the tail has.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The greatest stamp of the versions that the tail has had since the start.
+    pub(crate) fn greatest_stamp(&self) -> Stamp {
+        self.greatest_stamp
     }
 
     /// The limits in force.
@@ -140,6 +150,7 @@ impl Tail {
         }
         let requests = outcomes.list.iter().map(|outcome| outcome.request).collect();
         self.slots.push_back(Slot { number, period, weight, applied: now, requests });
+        self.greatest_stamp = outcomes.versions().map(|(_, version)| version.stamp).fold(self.greatest_stamp, Stamp::max);
         self.bytes += weight;
         self.period_bytes += weight;
     }
@@ -191,7 +202,7 @@ mod tests {
     }
 
     fn outcomes(period: u64, name: u64, verdict: Verdict) -> Outcomes {
-        Outcomes { period, list: vec![Outcome { request: request(name), requester: node(1), verdict }] }
+        Outcomes { period, list: vec![Outcome { request: request(name), requester: node(1), verdict }], floor: None }
     }
 
     fn refusal(period: u64, name: u64) -> Outcomes {

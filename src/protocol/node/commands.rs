@@ -12,6 +12,7 @@ use crate::model::item::RecordKey;
 use crate::model::layout::{Contribution, NoPlace};
 use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
+use crate::model::vector_clock::VectorClock;
 use crate::model::version::Version;
 use crate::node::{After, Copying, Node};
 use crate::store::Store;
@@ -124,9 +125,12 @@ impl<S: Store> Node<S> {
             return Ok(Err(Rejection::BucketNotEmpty.into()));
         }
         let me = self.id();
+        // Other nodes may still have a tombstone that is collected here, and it would win over a concurrent write.
+        let may_be_collected = key.blob.is_of_key() && before.winner().is_none();
+        let collected = if may_be_collected { self.seen_below_floors() } else { VectorClock::default() };
         Ok(new_content(&self.records, key, write, before)?.and_then(|content| {
             write.condition.judge(key.blob, before, &content)?;
-            let mut version = new_version(&mut self.clock, now, self.clocks.time(), content, before, me)?;
+            let mut version = new_version(&mut self.clock, now, self.clocks.time(), content, before, &collected, me)?;
             if let Change::Restore(source) = write.change {
                 // The fields of later releases belong to the content.
                 let date = version.date();
@@ -151,7 +155,13 @@ impl<S: Store> Node<S> {
     }
 
     /// Changes records outside the log, in the overlay, and asks for them to be persisted together.
-    pub(super) fn persist_records(&mut self, changes: Vec<(RecordKey, Record, Record)>, own: bool, mut after: After, out: &mut Outbox) {
+    pub(super) fn persist_records(&mut self, changes: Vec<(RecordKey, Record, Record)>, own: bool, after: After, out: &mut Outbox) {
+        let persist = self.change_records(changes, own, after);
+        out.push(Output::Persist(persist));
+    }
+
+    /// The same, but the caller has to output the persist.
+    pub(super) fn change_records(&mut self, changes: Vec<(RecordKey, Record, Record)>, own: bool, mut after: After) -> Persist {
         let persist_id = PersistId(self.ids.next());
         let mut persist = Persist { id: persist_id, records: Vec::with_capacity(changes.len()), ..Persist::default() };
         for (key, before, record) in changes {
@@ -163,7 +173,7 @@ impl<S: Store> Node<S> {
             persist.records.push(RecordChange { key, record, state });
         }
         self.after.insert(persist_id, after);
-        out.push(Output::Persist(persist));
+        persist
     }
 
     fn new_blob_id(&mut self) -> BlobId {

@@ -91,8 +91,12 @@ impl<S: Store> Node<S> {
         Some(request)
     }
 
-    /// Checks one part of a call or an answer about the log. Fails if it is a version that does not count.
+    /// Checks one part of a call or an answer about the log. Fails if it is a version or a floor that does not count.
     pub(super) fn check_outcome(&mut self, now: Now, from: NodeId, part: Part<'_>, out: &mut Outbox) -> Result<(), ()> {
+        // A floor has no signature, so only a trusted node can bring a new one.
+        if matches!(part, Part::Floor(floor) if Some(&floor.stamp) > self.records.floors().stamps.get(&floor.log)) {
+            return Err(());
+        }
         let Part::Outcome(outcome, _) = part else { return Ok(()) };
         let Some(version) = outcome.verdict.version() else { return Ok(()) };
         // If the disk cannot be read, the next write fails too and stops the core.

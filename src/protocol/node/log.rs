@@ -421,6 +421,7 @@ impl<S: Store> Node<S> {
             let persist_id = PersistId(self.ids.next());
             let mut persist = Persist { id: persist_id, log, may_wait, ..Persist::default() };
             self.apply_outcomes(now, &mut persist, out)?;
+            self.follow_floors(&mut persist);
             self.after.insert(persist_id, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });
             out.push(Output::Persist(persist));
             self.log_clients.under_way.extend((persists > 0).then_some((persist_id, persists)));

@@ -19,7 +19,8 @@ use crate::sync::SyncPurpose;
 use crate::sync::reconciliation::{BUSY, items_of, sketches_of};
 use crate::sync::snapshot::page_of;
 use crate::wire::{
-    Answer, Digest, Envelope, HoldsAnswer, MemberList, MembersRequest, PartitionsAnswer, Probed, Request, Taken, check_version,
+    Answer, Digest, Envelope, HoldsAnswer, ItemsAnswer, MemberList, MembersRequest, PartitionsAnswer, Probed, Request, SnapshotAnswer,
+    Taken, check_version,
 };
 
 impl<S: Store> Node<S> {
@@ -84,11 +85,11 @@ impl<S: Store> Node<S> {
             Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => return Ok(Some(Err(BUSY))),
             Request::Freeze(freeze) => Answer::Frozen(Box::new(self.on_freeze(now, freeze, out)?)),
             Request::Sketches(sketches) => Answer::Sketches(sketches_of(&sketches, &self.records)?),
-            Request::Items(items) => Answer::Items(items_of(&items, &self.records)?),
+            Request::Items(items) => Answer::Items(ItemsAnswer { complete: self.completeness(), ..items_of(&items, &self.records)? }),
             Request::Records(records) => Answer::Records(self.on_records(now, from, records, out)?),
             Request::Snapshot(range) => {
                 self.counters.snapshot_pages_served += 1;
-                Answer::Snapshot(page_of(&range, &self.records)?)
+                Answer::Snapshot(SnapshotAnswer { complete: self.completeness(), ..page_of(&range, &self.records)? })
             }
             Request::Members(MembersRequest { members, full }) => {
                 self.merge_members(now, from, members, out);
@@ -110,9 +111,7 @@ impl<S: Store> Node<S> {
     }
 
     fn partitions(&self) -> PartitionsAnswer {
-        let founding = self.log.founding().filter(|_| self.log.is_complete());
-        let applied = founding.map(|founding| (founding.id, self.log.applied()));
-        PartitionsAnswer { roots: self.records.summary().partitions().to_vec(), applied }
+        PartitionsAnswer { roots: self.records.summary().partitions().to_vec(), complete: self.completeness() }
     }
 
     /// If this node belongs to no log and the peer to one, asks it for that. So does a node that waits for the

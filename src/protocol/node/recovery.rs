@@ -9,6 +9,8 @@
 //! 2. No node recovers by itself, because the lost majority may only be cut off. The one exception is a node that has
 //!    no vote and knows no other node, such as a single node that was restored from a backup. It founds an unrelated
 //!    log, which no other node will follow.
+//! 3. Before it copies records, the node becomes complete up to the greatest floor of any complete survivor. If it
+//!    cannot, it goes on, and warns that deleted objects may return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,12 +18,14 @@ use std::time::Duration;
 use rand::seq::IteratorRandom;
 
 use crate::calls::ClientCall;
-use crate::io::{CallError, Outbox, Output, RecoverError, Reply};
+use crate::io::{CallError, Event, Outbox, Output, RecoverError, Reply};
+use crate::log::disk::Founding;
 use crate::log::ordered::Accepted;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
+use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, Now};
 use crate::node::sync::Via;
 use crate::node::writes::LISTENING;
@@ -29,6 +33,7 @@ use crate::node::{Acceptance, MAX_RECONCILED_AT_ONCE, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::catch_up::{CatchUp, Progress};
+use crate::sync::merge::Belief;
 use crate::sync::records::Records;
 use crate::wire::{Answer, Envelope, Freeze, Frozen, MAX_PINS, MAX_RECORDS, RecordEntry, Request};
 
@@ -39,6 +44,8 @@ const SOURCE_PAUSE: Duration = Duration::from_millis(100);
 /// A recovery gives up after this many failed sources in a row. So does an only voter, which then goes on with what
 /// it has.
 const MAX_FAILURES: u32 = 8;
+/// A recovery waits for a survivor's slots until none has come for so many times [`SOURCE_PAUSE`].
+const MAX_LOOKS: u32 = 50;
 
 /// The catch-up and the recovery under way.
 #[derive(Debug, Default)]
@@ -61,6 +68,9 @@ struct Recovery {
     survivors: BTreeMap<NodeId, Frozen>,
     /// The survivors whose records are not copied yet.
     uncopied: Vec<NodeId>,
+    /// The last slot that this node has decided while it catches up with the survivors' floor, and how often it has
+    /// looked since then. `None` when that step is over.
+    approach: Option<(u64, u32)>,
     is_founding: bool,
 }
 
@@ -77,20 +87,24 @@ impl<S: Store> Node<S> {
             self.repair.next_at = now.instant + SOURCE_PAUSE;
             self.found_if_stranded(now, out);
         }
+        if let Some(deleted) = self.repair.catch_up.as_mut().map(CatchUp::take_deleted).filter(|deleted| !deleted.is_empty()) {
+            self.drop_versions(now, deleted, out)?;
+        }
         match self.repair.catch_up.as_ref().map(CatchUp::progress) {
             Some(Progress::Running) => {}
             Some(Progress::Done(slot)) => self.on_caught_up(now, slot, out),
             Some(Progress::Failed) => (self.repair.catch_up, self.repair.failures) = (None, self.repair.failures.saturating_add(1)),
-            None if self.repair.recovery.is_some() => self.recover(now, out)?,
+            None if self.repair.recovery.is_some() => self.recover(now, is_due, out)?,
             None if is_due => self.choose_source(now, out),
             None => {}
         }
         // A snapshot brings most of the records more cheaply.
         let has_room = self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_RECORDS && !self.sync.is_taking_snapshot();
         let Some(catch_up) = self.repair.catch_up.as_mut().filter(|_| has_room) else { return Ok(()) };
-        match (catch_up.next_call(now.instant), self.membership.target(catch_up.source)) {
+        let peer = catch_up.witness().unwrap_or(catch_up.source);
+        match (catch_up.next_call(now.instant), self.membership.target(peer)) {
             (Some(request), Some(target)) => {
-                let purpose = Purpose::CatchUp(catch_up.source, self.repair.number);
+                let purpose = Purpose::CatchUp(peer, self.repair.number);
                 self.call(target, request, purpose, out);
             }
             (Some(_), None) => catch_up.on_failed(false, now.instant),
@@ -101,13 +115,18 @@ impl<S: Store> Node<S> {
 
     fn begin_catch_up(&mut self, source: NodeId, needs: Option<(uuid::Uuid, u64)>) {
         self.repair.number += 1;
-        self.repair.catch_up = Some(CatchUp::new(source, needs));
+        self.repair.catch_up = Some(CatchUp::new(source, needs, self.witnesses_beside(source)));
+    }
+
+    /// This node's log, and the slot that a source must have applied; `None` if it needs no catch-up now.
+    fn needs(&self) -> Option<(Founding, u64)> {
+        let lacks = self.log.lacks().filter(|lacks| self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.log.is_joining());
+        self.log.founding().zip(lacks)
     }
 
     /// Begins a catch-up if this node needs one. A trusted voter is the likeliest to be complete.
     fn choose_source(&mut self, now: Now, out: &mut Outbox) {
-        let lacks = self.log.lacks().filter(|lacks| self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.log.is_joining());
-        let Some((founding, lacks)) = self.log.founding().zip(lacks) else { return };
+        let Some((founding, lacks)) = self.needs() else { return };
         let members = &self.membership;
         let is_believed = |id| members.speaks_for_log(id) && self.log.takes_state_from(members, id);
         // The records of the founder may still come, but those that were damaged here perhaps never.
@@ -116,6 +135,7 @@ impl<S: Store> Node<S> {
         let is_likely = |id: &NodeId| members.trusts(*id) && self.log.voters().voters.contains(id) && self.repair.failures % 3 < 2;
         match live().filter(is_likely).choose(&mut self.rng).or_else(|| live().choose(&mut self.rng)) {
             source if may_give_up && (source.is_none() || self.repair.failures >= MAX_FAILURES) => {
+                self.stop_vouching(now, out);
                 self.on_caught_up(now, self.log.decided(), out);
             }
             Some(source) => self.begin_catch_up(source, Some((founding.id, lacks))),
@@ -129,11 +149,13 @@ impl<S: Store> Node<S> {
     }
 
     fn on_caught_up(&mut self, now: Now, slot: u64, out: &mut Outbox) {
-        (self.repair.catch_up, self.repair.failures) = (None, 0);
-        if let Some(recovery) = &mut self.repair.recovery {
+        let completes = self.repair.catch_up.take().is_none_or(|catch_up| catch_up.completes());
+        self.repair.failures = 0;
+        if let Some(recovery) = self.repair.recovery.as_mut().filter(|_| !completes) {
             recovery.uncopied.pop();
             return;
         }
+
         let slot = if is_planted(Bug::SlotAtEnd) { slot.max(self.log.decided()) } else { slot };
         self.counters.catch_ups += 1;
         self.repair.saving = Some(slot);
@@ -149,18 +171,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         let Some(mut catch_up) = self.repair.catch_up.take_if(|_| self.repair.number == number) else { return Ok(()) };
-        if catch_up.on_answer(answer.incarnation, now.instant) {
-            if let Answer::Partitions(roots) = &answer.body {
-                catch_up.on_partitions(roots, answer.incarnation, &self.records, now.instant);
-            } else if let Answer::Items(items) = &answer.body {
-                catch_up.on_items(items, &self.records, now.instant)?;
-            } else if let Answer::Records(records) = &answer.body {
-                self.merge_records(now, catch_up.source, records.give.clone(), Via::CatchUp, out)?;
-                catch_up.on_records(records, &self.records, now.instant)?;
-            } else {
-                catch_up.on_failed(false, now.instant);
-            }
-        }
+        self.continue_catch_up(now, &mut catch_up, answer, out)?;
         self.repair.catch_up = Some(catch_up);
         Ok(())
     }
@@ -196,7 +207,8 @@ impl<S: Store> Node<S> {
             RecoverError::Interrupted
         } else {
             let awaited = self.freeze_all(now, false, out);
-            let recovery = Recovery { call, awaited, survivors: BTreeMap::new(), uncopied: vec![], is_founding: false };
+            let recovery =
+                Recovery { call, awaited, survivors: BTreeMap::new(), uncopied: vec![], approach: Some((0, 0)), is_founding: false };
             self.repair = Repair { number: self.repair.number + 1, recovery: Some(recovery), ..Repair::default() };
             return;
         };
@@ -236,7 +248,8 @@ impl<S: Store> Node<S> {
         }
         pinned.extend(self.records.store().deferred(None, (2 * MAX_PINS).saturating_sub(pinned.len()))?);
         let (founding, decided, accepted) = (self.log.founding(), self.log.decided(), self.log.accepted_batches().clone());
-        Ok(Frozen { founding, decided, accepted, pinned, votes: self.votes })
+        let (floor, complete) = (self.records.floors().clock().greatest(), self.completeness());
+        Ok(Frozen { founding, decided, accepted, pinned, votes: self.votes, floor, complete })
     }
 
     /// A member has stopped voting. One that does not answer counts as lost.
@@ -249,9 +262,41 @@ impl<S: Store> Node<S> {
         recovery.awaited.remove(&member);
     }
 
+    /// The complete survivor with the greatest floor, unless this node is complete up to that.
+    fn survivor_ahead(&self, survivors: &BTreeMap<NodeId, Frozen>) -> Option<NodeId> {
+        let rank = |frozen: &Frozen| {
+            let (theirs, floors) = (frozen.founding?, &frozen.complete.as_ref()?.floors);
+            let is_ahead = match self.log.founding() {
+                Some(ours) if ours == theirs => !self.log.is_complete() || floors.slot > self.records.floors().slot,
+                ours => ours.is_none_or(|ours| theirs.succeeds(&ours)),
+            };
+            (is_ahead && !floors.stamps.is_empty()).then_some((theirs.timeline(), frozen.decided))
+        };
+        let ranked = survivors.iter().filter_map(|(id, frozen)| Some((rank(frozen)?, *id)));
+        ranked.max().map(|(_, id)| id).filter(|_| !is_planted(Bug::RecoveryBelowFloor))
+    }
+
+    /// Follows rule 3. Returns whether the recovery has to wait for that.
+    fn approach_floor(&mut self, now: Now, is_due: bool, out: &mut Outbox) -> bool {
+        let Some(Recovery { approach: Some((decided, looks)), survivors, .. }) = &self.repair.recovery else { return false };
+        let looks = if self.log.decided() > *decided { 0 } else { looks + u32::from(is_due) };
+        let source = self.survivor_ahead(survivors).filter(|_| looks < MAX_LOOKS && self.repair.failures < MAX_FAILURES);
+        self.repair.recovery.iter_mut().for_each(|recovery| recovery.approach = source.map(|_| (self.log.decided(), looks)));
+        match (source, self.needs()) {
+            (None, _) => self.repair.failures = 0,
+            (Some(_), _) if !is_due => {}
+            (Some(source), None) => self.with_log(now, out, |replica, world, out| replica.fetch_from(world, source, out)),
+            (Some(source), Some((founding, lacks))) => self.begin_catch_up(source, Some((founding.id, lacks))),
+        }
+        source.is_some()
+    }
+
     /// Takes the next step of the recovery, while no catch-up is under way.
-    fn recover(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        let Some(recovery) = self.repair.recovery.as_mut().filter(|recovery| recovery.awaited.is_empty() && !recovery.is_founding) else {
+    fn recover(&mut self, now: Now, is_due: bool, out: &mut Outbox) -> Result<(), StoreError> {
+        if self.repair.recovery.as_ref().is_some_and(|recovery| !recovery.awaited.is_empty()) || self.approach_floor(now, is_due, out) {
+            return Ok(());
+        }
+        let Some(recovery) = self.repair.recovery.as_mut().filter(|recovery| !recovery.is_founding) else {
             return Ok(());
         };
         if let Some(source) = recovery.uncopied.last().copied() {
@@ -270,10 +315,12 @@ impl<S: Store> Node<S> {
         let ancestor = own.founding.map(|founding| founding.ancestor());
         survivors.retain(|_, frozen| frozen.founding.is_none_or(|founding| Some(founding.ancestor()) == ancestor));
         let voters: Vec<NodeId> = survivors.iter().filter(|(_, frozen)| frozen.votes).map(|(id, _)| *id).collect();
+        let kept_floor = if self.log.is_complete() { own.floor } else { Stamp::default() };
         survivors.insert(self.id(), own);
+        out.extend(survivors.values().any(|frozen| frozen.floor > kept_floor).then_some(Output::Event(Event::FloorLost)));
         let timeline = survivors.values().filter_map(|frozen| Some(frozen.founding?.timeline().saturating_add(1))).max();
         let undecided = undecided_versions(&survivors, &self.records)?;
-        self.merge_records(now, self.id(), undecided, Via::CatchUp, out)?;
+        self.merge_records(now, self.id(), undecided, Via::CatchUp, Belief::Doubted, out)?;
         self.with_log(now, out, |replica, world, out| replica.found_again(world, ancestor.zip(timeline), &voters, out));
         Ok(())
     }

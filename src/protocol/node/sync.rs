@@ -20,7 +20,7 @@ use crate::model::version::Content;
 use crate::node::{After, MAX_RECONCILED_AT_ONCE, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
-use crate::sync::merge::{Present, merged, precedes_heir};
+use crate::sync::merge::{Belief, Present, merged, precedes_heir};
 use crate::sync::reconciliation::{BUSY, ReconciliationStep, records_of};
 use crate::sync::snapshot::Question;
 use crate::sync::{Context, Effect, RecordSync};
@@ -115,11 +115,11 @@ impl<S: Store> Node<S> {
         request: RecordsRequest,
         out: &mut Outbox,
     ) -> Result<RecordsAnswer, StoreError> {
-        self.merge_records(now, from, request.give, Via::Given, out)?;
+        self.merge_records(now, from, request.give, Via::Given, Belief::None, out)?;
         if request.last {
             self.sync.close_session(&self.membership, from);
         }
-        records_of(&request.ask, &self.records)
+        Ok(RecordsAnswer { complete: self.completeness(), ..records_of(&request.ask, &self.records)? })
     }
 
     /// An answer to a step of a reconciliation.
@@ -134,7 +134,8 @@ impl<S: Store> Node<S> {
         let Answer::Records(answer) = answer else {
             return self.with_sync(now, out, |sync, cx| sync.on_search_answer(cx, peer, step, answer));
         };
-        let changed = self.merge_records(now, peer, answer.give.clone(), Via::Requested, out)?;
+        let belief = self.belief_in(peer, answer.complete.as_ref());
+        let changed = self.merge_records(now, peer, answer.give.clone(), Via::Requested, belief, out)?;
         if self.renounced.is_some() {
             return Ok(());
         }
@@ -163,7 +164,8 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         if let Some(page) = self.with_sync(now, out, |sync, cx| sync.on_snapshot_answer(cx, peer, asked, answer)) {
-            let changed = self.merge_records(now, peer, page.give, Via::Snapshot, out)?;
+            let belief = self.belief_in(peer, page.complete.as_ref());
+            let changed = self.merge_records(now, peer, page.give, Via::Snapshot, belief, out)?;
             self.sync.on_page_merged(peer, page.next, changed.len(), now.instant);
         }
         Ok(())
@@ -171,7 +173,7 @@ impl<S: Store> Node<S> {
 
     pub(super) fn on_rumors(&mut self, now: Now, from: NodeId, rumors: Rumors, out: &mut Outbox) -> Result<(), StoreError> {
         self.on_member_rumors(now, from, rumors.members, rumors.suspicions, out);
-        self.merge_records(now, from, rumors.records, Via::Rumor, out)?;
+        self.merge_records(now, from, rumors.records, Via::Rumor, Belief::None, out)?;
         for ack in rumors.acks {
             let key = self.records.key(ack.id);
             self.owed.owe(key, ack, from);
@@ -188,6 +190,7 @@ impl<S: Store> Node<S> {
         from: NodeId,
         entries: Vec<RecordEntry>,
         via: Via,
+        belief: Belief,
         out: &mut Outbox,
     ) -> Result<Vec<RecordKey>, StoreError> {
         self.counters.records_received += entries.len() as u64;
@@ -205,7 +208,7 @@ impl<S: Store> Node<S> {
         // steady writes would starve it. The same holds for the collection of payloads.
         let waits_for_log = via != Via::CatchUp && self.log.is_complete() && self.writes.needs_order(now.instant);
         let mut changes: Vec<(RecordKey, Record, Record)> = Vec::with_capacity(entries.len().min(room));
-        let mut met = BTreeSet::new();
+        let (mut met, collected) = (BTreeSet::new(), self.seen_below_floors());
         for (key, RecordEntry { id, versions }) in entries {
             // A record that comes twice in one message is merged once: the second merge would start from the state
             // before the first.
@@ -224,11 +227,11 @@ impl<S: Store> Node<S> {
             if !has_room && before.winner().is_none() {
                 continue;
             }
-            let versions = self.genuine(now, from, id, &before, versions, out);
+            let versions = self.genuine(now, from, id, &before, belief.filter(self.records.floors(), &before, versions), out);
             if self.is_evidence(id) && self.is_outwritten(now, &before, &versions) {
                 return Ok(vec![]);
             }
-            if precedes_heir(&self.records, &before, &versions)? {
+            if precedes_heir(&self.records, &collected, &before, &versions)? {
                 continue;
             }
             let is_early = versions.versions().iter().any(|version| Some(version.writer) == log && !before.covers(version));
@@ -282,7 +285,7 @@ impl<S: Store> Node<S> {
 
     pub(super) fn on_show(&mut self, now: Now, from: NodeId, call: PeerCall, show: Show, out: &mut Outbox) -> Result<(), StoreError> {
         let lacking: BTreeMap<_, _> = show.records.iter().map(|entry| (self.records.key(entry.id), entry.versions.clone())).collect();
-        self.merge_records(now, from, show.records, Via::Shown, out)?;
+        self.merge_records(now, from, show.records, Via::Shown, Belief::None, out)?;
         if self.renounced.is_some() {
             // The caller of this function refuses the call.
             return Ok(());

@@ -30,6 +30,7 @@ impl<S: Store> Node<S> {
         self.notice_solitude(now);
         self.notice_reachability(now, out);
         self.repair_records(now, out)?;
+        self.collect_tombstones(now, out)?;
         self.order_writes(now, out)?;
         self.keep_log(now, out);
         self.sync.end_waits(now.instant, out);

@@ -10,12 +10,14 @@ use crate::log::memory::MemoryLog;
 use crate::log::outcome::Pin;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
-use crate::model::ids::ContentHash;
+use crate::model::ids::{BlobId, ContentHash};
 use crate::model::item::{Item, KeyHash, RecordKey, StateHash, first_key};
 use crate::model::layout::Layout;
 use crate::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
+use crate::model::record::floors::{Floor, Floors};
+use crate::model::stamp::Stamp;
 use crate::store::{Missing, Store};
 
 /// A map of records, empty at first, with either no payload or every payload. A clone is the same store. It
@@ -57,6 +59,14 @@ impl Store for MemoryStore {
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let item = |(key, (state, _)): (&RecordKey, &(StateHash, Record))| (*key, Item { key: key.hash, state: *state });
         Ok(self.rows.borrow().range(from..).take(limit).map(item).collect())
+    }
+
+    fn floors(&self) -> Result<Floors, StoreError> {
+        Ok(Floors::default())
+    }
+
+    fn collectable(&self, _floor: Floor, _limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
+        Ok(vec![])
     }
 
     fn holds(&self, _: ContentHash) -> Result<bool, StoreError> {

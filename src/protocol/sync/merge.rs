@@ -5,7 +5,10 @@
 use crate::model::blocks::upload::Heir;
 use crate::model::error::StoreError;
 use crate::model::item::RecordKey;
+use crate::model::record::floors::Floors;
 use crate::model::record::{MAX_VERSIONS, Record, is_within_limits};
+use crate::model::vector_clock::VectorClock;
+use crate::model::version::Version;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::records::Records;
@@ -30,17 +33,49 @@ pub(crate) fn merged(before: &Record, versions: Record, of_guests: bool) -> Opti
     (changed && is_bearable(&record) && record != *before).then_some(record)
 }
 
+/// Which of a sender's versions below the floor are taken. The tombstones that have deleted them may be collected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Belief {
+    /// The sender has applied all those tombstones, or this node cannot do without its versions.
+    All,
+    /// Those that this node may have lost.
+    Doubted,
+    None,
+}
+
+impl Belief {
+    /// Those of the sender's `versions` that are taken. `before` is this node's record.
+    pub(crate) fn filter(self, floors: &Floors, before: &Record, versions: Record) -> Record {
+        let is_taken = |version: &Version| match self {
+            _ if version.content.is_tombstone() || is_planted(Bug::NoRefusal) => true,
+            Self::All => true,
+            Self::Doubted => !floors.vouch_for(version),
+            Self::None => !floors.are_above(version),
+        };
+        let taken = match versions.versions().iter().all(is_taken) {
+            true => versions,
+            false => Vec::from_iter(versions.versions().iter().filter(|version| is_taken(version)).cloned()).into(),
+        };
+        if before.winner().is_none() && floors.collect(&taken) { Record::default() } else { taken }
+    }
+}
+
 /// Whether merging these versions would release the blocks of a plain part before the record that has taken them over
-/// is here. A later exchange brings them again.
-pub(crate) fn precedes_heir(records: &Records<impl Store>, before: &Record, versions: &Record) -> Result<bool, StoreError> {
+/// is here. A later exchange brings them again. `collected` includes the writes that may have left no record here.
+pub(crate) fn precedes_heir(
+    records: &Records<impl Store>,
+    collected: &VectorClock,
+    before: &Record,
+    versions: &Record,
+) -> Result<bool, StoreError> {
     if before.payloads().next().is_none() || is_planted(Bug::HeirNotAwaited) {
         return Ok(false);
     }
     // The heir may itself be a part, which is removed for an object.
     for heir in heirs(versions) {
-        let Some(record) = record_of(records, heir)? else { return Ok(true) };
+        let Some(record) = record_of(records, collected, heir)? else { return Ok(true) };
         for further in heirs(&record).filter(|_| !is_planted(Bug::HeirOfHeirNotAwaited)) {
-            if record_of(records, further)?.is_none() {
+            if record_of(records, collected, further)?.is_none() {
                 return Ok(true);
             }
         }
@@ -53,9 +88,10 @@ fn heirs(record: &Record) -> impl Iterator<Item = &Heir> {
 }
 
 /// This node's record of an heir; `None` if it lacks a write that the part's remover had.
-fn record_of(records: &Records<impl Store>, heir: &Heir) -> Result<Option<Record>, StoreError> {
+fn record_of(records: &Records<impl Store>, collected: &VectorClock, heir: &Heir) -> Result<Option<Record>, StoreError> {
     let record = records.record(records.key(heir.blob))?;
-    let ours = record.join();
+    let mut ours = record.join();
+    ours.join(collected);
     Ok(heir.clock.iter().all(|(writer, stamp)| ours.entry(writer) >= stamp).then_some(record))
 }
 

@@ -11,11 +11,13 @@
 use std::collections::BTreeMap;
 
 use crate::calls::PersistId;
+use crate::io::Persist;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
-use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key};
+use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key, next_key};
 use crate::model::layout::code::Piece;
 use crate::model::record::Record;
+use crate::model::record::floors::Floors;
 use crate::model::summary::Summary;
 use crate::model::version::Version;
 use crate::planted::{Bug, is_planted};
@@ -29,12 +31,19 @@ pub const MAX_PENDING: usize = 32_768;
 
 #[derive(Debug)]
 struct Pending {
+    /// Empty if the record is being removed.
     record: Record,
     state: StateHash,
     /// The last persist that carries this record.
     persist_id: PersistId,
     /// Whether a version of this node's own is among the unpersisted changes.
     own: bool,
+}
+
+impl Pending {
+    fn is_removal(&self) -> bool {
+        self.record.winner().is_none()
+    }
 }
 
 /// The record set of a node.
@@ -46,6 +55,7 @@ pub struct Records<S> {
     /// Room in the overlay that is reserved for records under way.
     reserved: usize,
     summary: Summary,
+    floors: Floors,
 }
 
 /// Records in the order of their keys.
@@ -61,7 +71,7 @@ impl<S: Store> Records<S> {
     /// Opens the record set of a store. Counts its items once.
     pub fn open(store: S, hasher: ItemHasher) -> Result<Self, StoreError> {
         let summary = store.count(hasher.sketch())?;
-        Ok(Self { store, hasher, pending: BTreeMap::new(), reserved: 0, summary })
+        Ok(Self { floors: store.floors()?, store, hasher, pending: BTreeMap::new(), reserved: 0, summary })
     }
 
     /// The committed state below the overlay.
@@ -72,6 +82,19 @@ impl<S: Store> Records<S> {
     /// The summary that exchanges compare.
     pub fn summary(&self) -> &Summary {
         &self.summary
+    }
+
+    /// The floors, persisted or not.
+    pub fn floors(&self) -> &Floors {
+        &self.floors
+    }
+
+    /// Replaces the floors as part of that persist.
+    pub(crate) fn set_floors(&mut self, floors: Floors, persist: &mut Persist) {
+        if floors != self.floors {
+            persist.floors = Some(floors.clone());
+            self.floors = floors;
+        }
     }
 
     /// The key of the record of `blob`.
@@ -111,7 +134,7 @@ impl<S: Store> Records<S> {
     pub fn shareable(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         match self.pending.get(&key) {
             Some(pending) if pending.own && !is_planted(Bug::LeavesEarly) => Ok(None),
-            Some(pending) => Ok(Some(pending.record.clone())),
+            Some(pending) => Ok((!pending.is_removal()).then(|| pending.record.clone())),
             None => self.store.record(key),
         }
     }
@@ -122,18 +145,26 @@ impl<S: Store> Records<S> {
         keys.extend(self.pending.range(first_key(hash)..).map(|(key, _)| *key).take_while(|key| key.hash == hash));
         keys.sort_unstable();
         keys.dedup();
+        keys.retain(|key| !self.pending.get(key).is_some_and(Pending::is_removal));
         Ok(keys)
     }
 
     /// At most `limit` items from `from` on, in the order of their keys, persisted or not.
     pub fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
-        let mut page: BTreeMap<RecordKey, Item> = self.store.items(from, limit)?.into_iter().collect();
-        // After a full page the store may hold more items, so the overlay must not run ahead of its last one.
-        let end = if page.len() < limit { None } else { page.last_key_value().map(|(key, _)| *key) };
-        for (key, pending) in self.pending.range(from..).take_while(|(key, _)| end.is_none_or(|end| **key <= end)) {
-            page.insert(*key, Item { key: key.hash, state: pending.state });
+        let (mut items, mut next) = (Vec::new(), Some(from));
+        // A short list means that there are no more, so a page that has lost items to removals is filled up.
+        while let Some(from) = next.filter(|_| items.len() < limit) {
+            let mut page: BTreeMap<RecordKey, Item> = self.store.items(from, limit)?.into_iter().collect();
+            // After a full page the store may hold more items, so the overlay must not run ahead of its last one.
+            let end = if page.len() < limit { None } else { page.last_key_value().map(|(key, _)| *key) };
+            for (key, pending) in self.pending.range(from..).take_while(|(key, _)| end.is_none_or(|end| **key <= end)) {
+                _ = if pending.is_removal() { page.remove(key) } else { page.insert(*key, Item { key: key.hash, state: pending.state }) };
+            }
+            items.extend(page);
+            next = end.and_then(next_key);
         }
-        Ok(page.into_iter().take(limit).collect())
+        items.truncate(limit);
+        Ok(items)
     }
 
     /// The records from `from` on to the end of partition `last` that may leave this node. Stops at `limit` records or
@@ -144,7 +175,7 @@ impl<S: Store> Records<S> {
         let end = committed.last().map(|(key, _)| *key);
         let mut all: BTreeMap<RecordKey, Option<Record>> = committed.into_iter().map(|(key, record)| (key, Some(record))).collect();
         for (key, pending) in self.pending.range(from..).take_while(|(key, _)| end.is_none_or(|end| **key <= end)) {
-            all.insert(*key, (!pending.own).then(|| pending.record.clone()));
+            all.insert(*key, (!pending.own && !pending.is_removal()).then(|| pending.record.clone()));
         }
         let (mut records, mut bytes) = (Vec::with_capacity(all.len()), 0);
         let mut seen = None;
@@ -206,7 +237,9 @@ impl<S: Store> Records<S> {
             self.summary.remove(Item { key: key.hash, state: self.hasher.state(before) });
         }
         let state = self.hasher.state(&after);
-        self.summary.add(Item { key: key.hash, state });
+        if after.winner().is_some() {
+            self.summary.add(Item { key: key.hash, state });
+        }
         let own = own || self.pending.get(&key).is_some_and(|pending| pending.own);
         self.pending.insert(key, Pending { record: after, state, persist_id, own });
         state

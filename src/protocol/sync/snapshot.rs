@@ -280,14 +280,14 @@ fn plan(theirs: &[Root], ours: &[Root; PARTITIONS]) -> (VecDeque<KeyRange>, u64)
 pub fn page_of<S: Store>(request: &SnapshotRequest, records: &Records<S>) -> Result<SnapshotAnswer, StoreError> {
     let first = first_key(crate::model::item::KeyHash::first_of(request.first));
     let start = request.after.map_or(Some(first), |after| next_key(records.key(after)).map(|next| next.max(first)));
-    let Some(start) = start else { return Ok(SnapshotAnswer { give: vec![], next: None }) };
+    let Some(start) = start else { return Ok(SnapshotAnswer { give: vec![], next: None, complete: None }) };
     let page = records.page(start, request.last, SNAPSHOT_PAGE, RECORDS_BUDGET)?;
     let is_left_out = |record: &Record| {
         is_planted(Bug::SnapshotWithoutTombstones) && record.winner().is_some_and(|winner| winner.content == Content::Tombstone)
     };
     let given = page.records.into_iter().filter(|(_, record)| !is_left_out(record));
     let give = given.map(|(key, versions)| RecordEntry { id: key.blob, versions }).collect();
-    Ok(SnapshotAnswer { give, next: page.next.map(|key| key.blob) })
+    Ok(SnapshotAnswer { give, next: page.next.map(|key| key.blob), complete: None })
 }
 
 #[cfg(test)]

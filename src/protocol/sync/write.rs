@@ -11,6 +11,7 @@ use crate::model::item::RecordKey;
 use crate::model::record::{Record, is_within_limits};
 use crate::model::stamp::{HybridClock, Stamp};
 use crate::model::time::{NetworkTime, Now};
+use crate::model::vector_clock::VectorClock;
 use crate::model::version::{Content, Date, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -47,19 +48,22 @@ pub(crate) fn new_content(
     Ok(Ok(content))
 }
 
-/// The version by which `writer` writes that content over the record `before`.
+/// The version by which `writer` writes that content over the record `before`. It also covers what the
+/// clock `collected` includes.
 pub(crate) fn new_version(
     hybrid_clock: &mut HybridClock,
     now: Now,
     time: NetworkTime,
     content: Content,
     before: &Record,
+    collected: &VectorClock,
     writer: NodeId,
 ) -> Result<Version, Rejection> {
     let mut clock = before.join();
     if is_planted(Bug::WinnerCoveredAlone) {
         clock = before.winner().map(|winner| winner.clock.clone()).unwrap_or_default();
     }
+    clock.join(collected);
     let floor =
         if is_planted(if writer.is_log() { Bug::StampOfClock } else { Bug::StampOfTheTime }) { Stamp::default() } else { clock.greatest() };
     let stamp = hybrid_clock.stamp(now.wall, floor.max(least_stamp(writer, now)));
@@ -111,7 +115,10 @@ mod tests {
         first.more.insert("colour".into(), "green".into());
         let before = Record::from(vec![first]);
         let kept = |content| {
-            new_version(&mut HybridClock::default(), Now::default(), NetworkTime::Own, content, &before, node(1)).unwrap().more.len()
+            new_version(&mut HybridClock::default(), Now::default(), NetworkTime::Own, content, &before, &VectorClock::default(), node(1))
+                .unwrap()
+                .more
+                .len()
         };
         assert_eq!([bucket(1), bucket(2), Content::Tombstone].map(kept), [1, 0, 0]);
     }

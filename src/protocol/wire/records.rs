@@ -7,9 +7,11 @@ use super::{BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, Reco
 use crate::log::rpc::Head;
 use crate::model::horizon::Horizon;
 use crate::model::item::{Item, KeyHash};
+use crate::model::record::floors::{Floors, MAX_FLOORS};
 use crate::model::summary::sketch::{Cell, MAX_CELLS};
 use crate::model::summary::{PARTITIONS, Root};
 use crate::model::time::WallTime;
+use crate::model::version::Malformed;
 
 /// The digest that opens an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,15 +87,28 @@ pub struct CellsAnswer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionsRequest {}
 
+/// How far a complete node had followed its log when it read its records for an answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Completeness {
+    /// Its log.
+    pub log: uuid::Uuid,
+    /// Its records had the effect of all slots up to this one.
+    pub slot: u64,
+    /// Its floors.
+    pub floors: Floors,
+    /// Whether it had checked all its records for damage since its start.
+    pub verified: bool,
+}
+
 /// The roots of all partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionsAnswer {
     /// One for each of the 256, in order.
     #[serde(with = "packed")]
     pub roots: Vec<Root>,
-    /// The sender's log and a slot of it, if these records cover all versions up to that slot.
+    /// Present if the sender is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub applied: Option<(uuid::Uuid, u64)>,
+    pub complete: Option<Completeness>,
 }
 
 /// Asks for sketches of partitions, as they are at that moment.
@@ -133,6 +148,9 @@ pub struct ItemsAnswer {
     /// Where to continue: all items of lower key hashes are here. Absent at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
+    /// Present if the sender is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Completeness>,
 }
 
 /// Gives records and asks for others.
@@ -157,6 +175,9 @@ pub struct RecordsAnswer {
     pub give: Vec<RecordEntry>,
     /// How many of the key hashes asked for were looked at.
     pub seen: usize,
+    /// Present if the sender is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Completeness>,
 }
 
 fn ordered(ordered: bool) -> Result<(), BodyError> {
@@ -170,6 +191,16 @@ fn exactly(found: usize, bound: usize) -> Result<(), BodyError> {
 impl Rules for Digest {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         Ok(horizon.counts([self.root.count])?)
+    }
+}
+
+impl Rules for Option<Completeness> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        let Some(Completeness { slot, floors, .. }) = self else { return Ok(()) };
+        horizon.counts([*slot, floors.slot])?;
+        at_most(floors.stamps.len(), MAX_FLOORS)?;
+        let is_plausible = floors.stamps.iter().all(|(log, stamp)| log.is_log() && horizon.reaches(*stamp));
+        if is_plausible { Ok(()) } else { Err(Malformed::StampBeyondHorizon.into()) }
     }
 }
 
@@ -198,7 +229,7 @@ impl Rules for CellsAnswer {
 impl Rules for PartitionsAnswer {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts(self.roots.iter().map(|root| root.count))?;
-        horizon.counts(self.applied.map(|(_, slot)| slot))?;
+        self.complete.validate(horizon)?;
         exactly(self.roots.len(), PARTITIONS)
     }
 }
@@ -226,7 +257,8 @@ impl Rules for ItemsRequest {
 }
 
 impl Rules for ItemsAnswer {
-    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        self.complete.validate(horizon)?;
         at_most(self.items.len(), MAX_ITEMS)?;
         ordered(self.items.is_sorted())
     }
@@ -241,6 +273,7 @@ impl Rules for RecordsRequest {
 
 impl Rules for RecordsAnswer {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        self.complete.validate(horizon)?;
         validate_entries(&self.give, MAX_RECORDS, horizon)
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BodyError, RecordEntry, Rules, SNAPSHOT_PAGE, validate_entries};
+use super::{BodyError, Completeness, RecordEntry, Rules, SNAPSHOT_PAGE, validate_entries};
 use crate::model::horizon::Horizon;
 use crate::model::ids::BlobId;
 
@@ -26,6 +26,9 @@ pub struct SnapshotAnswer {
     /// The last record looked at; the next page continues after it. Absent at the end of the last partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<BlobId>,
+    /// Present if the sender is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Completeness>,
 }
 
 impl Rules for SnapshotRequest {
@@ -36,6 +39,7 @@ impl Rules for SnapshotRequest {
 
 impl Rules for SnapshotAnswer {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        self.complete.validate(horizon)?;
         validate_entries(&self.give, SNAPSHOT_PAGE, horizon)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{BodyError, MAX_COUNTED, RecordEntry, Rules, at_most, validate_entries};
+use super::{BodyError, Completeness, MAX_COUNTED, RecordEntry, Rules, at_most, validate_entries};
 use crate::log::disk::Founding;
 use crate::log::ordered::{Accepted, MAX_BATCH};
 use crate::log::outcome::RequestId;
@@ -17,6 +17,7 @@ use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::object::edit::Edit;
 use crate::model::record::{content_size, list_size, record_size};
+use crate::model::stamp::Stamp;
 use crate::model::time::WallTime;
 use crate::model::version::{Content, MAX_SIZE, Malformed};
 
@@ -229,6 +230,11 @@ pub struct Frozen {
     pub pinned: Vec<ContentHash>,
     /// Whether it wants a vote.
     pub votes: bool,
+    /// Its greatest floor; zero if it has none.
+    pub floor: Stamp,
+    /// Present if the sender is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<Completeness>,
 }
 
 impl Rules for Submission {
@@ -272,6 +278,7 @@ impl Rules for Garbage {
 impl Rules for Box<Frozen> {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts([self.decided])?;
+        self.complete.validate(horizon)?;
         at_most(self.pinned.len(), 2 * MAX_PINS)?;
         Ok(validate_accepted(&self.accepted, horizon)?)
     }

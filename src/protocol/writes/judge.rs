@@ -37,10 +37,13 @@ use crate::model::object::edit::Action;
 use crate::model::object::{archive, check_place};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
+use crate::model::record::floors::Floors;
 use crate::model::time::NetworkTime;
+use crate::model::vector_clock::VectorClock;
 use crate::model::version::{Content, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
+use crate::sync::merge::Belief;
 use crate::sync::write::new_version;
 use crate::wire::WriteRequest;
 
@@ -60,6 +63,8 @@ struct Judge {
     unmerged: BTreeMap<BlobId, Version>,
     /// The settings that were read last from the records. The requests of a slot usually go to one bucket.
     settings: Option<(BlobId, Record)>,
+    /// The floors, with those of the same slots.
+    floors: Floors,
     is_majority_full: bool,
     events: EventOutbox,
 }
@@ -69,6 +74,14 @@ struct Made {
     versions: BTreeMap<BlobId, Version>,
     /// Whether they only resolve a conflict, so that the request itself is still to be judged.
     is_resolution: bool,
+}
+
+impl Made {
+    /// Lets the floor remove its tombstones, if that is allowed.
+    fn collectable_if(mut self, is_allowed: bool) -> Self {
+        self.versions.values_mut().filter(|_| is_allowed).for_each(Version::allow_collection);
+        self
+    }
 }
 
 /// The outcomes of the next slot; `None` if there is nothing to propose now.
@@ -82,10 +95,12 @@ pub(super) fn next_slot(
     let unapplied = cx.log.decided() - cx.log.applied();
     let is_held_back = cx.log.is_only_voter() && unapplied >= MAX_UNAPPLIED || matches!(cx.time, NetworkTime::Measuring(_));
     let Some(log) = cx.log_writer_id().filter(|_| !is_held_back) else { return Ok(None) };
+    let mut floors = cx.records.floors().clone();
+    unmerged.iter().filter_map(|outcomes| outcomes.floor).for_each(|floor| floors.raise(0, floor));
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
-    let mut judge = Judge { log, unmerged, settings: None, is_majority_full, events: EventOutbox::default() };
-    let mut slot = Outcomes { period: cx.log.tail().next_period(cx.now.instant), list: vec![] };
+    let mut judge = Judge { log, unmerged, floors, settings: None, is_majority_full, events: EventOutbox::default() };
+    let mut slot = Outcomes { period: cx.log.tail().next_period(cx.now.instant), list: vec![], floor: None };
     let (mut bytes, mut void) = (0, Vec::new());
     for queued in queue.iter() {
         let request = &queued.request;
@@ -196,7 +211,11 @@ impl Judge {
         let named =
             request.edit.as_ref().map(|edit| (edit.bucket.as_str(), edit.key.as_str())).or(named).filter(|(_, key)| !key.is_empty());
         let Some(((bucket, key), owner)) = named.zip(blob.owner()) else {
-            return if request.edit.is_some() { Err(Rejection::Unknown.into()) } else { self.replace(cx, request, before) };
+            return if request.edit.is_some() {
+                Err(Rejection::Unknown.into())
+            } else {
+                self.replace(cx, request, before).map(|made| made.collectable_if(blob.is_hidden()))
+            };
         };
         let settings = self.settings(cx, request, request.bucket.unwrap_or_else(|| BlobId::of_key(owner, bucket, "")))?;
         self.check_import(cx, request, (owner, bucket, key), settings.as_ref(), before)?;
@@ -213,7 +232,9 @@ impl Judge {
             imports::mark(request, &mut made.versions);
             self.events.add(place, &config, request, &made.versions, cx.now.wall);
         }
-        Ok(made)
+        // An import must see what clients have deleted, and the writes into an eventual bucket are rarely ordered.
+        let concerns_import = config.is_importing() || before.versions().iter().any(Version::is_by_import);
+        Ok(made.collectable_if(!concerns_import && !config.is_eventual))
     }
 
     /// Judges a request that only replaces the content of its own record.
@@ -260,7 +281,9 @@ impl Judge {
 
     /// Adds to the record of a blob the versions that the request brings and those of earlier outcomes.
     fn latest(&self, request: &WriteRequest, blob: BlobId, mut record: Record) -> Record {
-        request.seen.iter().filter(|entry| entry.id == blob).for_each(|entry| _ = record.merge(&entry.versions));
+        for entry in request.seen.iter().filter(|entry| entry.id == blob) {
+            record.merge(&Belief::None.filter(&self.floors, &record, entry.versions.clone()));
+        }
         self.unmerged.get(&blob).into_iter().for_each(|version| _ = record.insert(version.clone()));
         record
     }
@@ -331,7 +354,9 @@ impl Judge {
     }
 
     fn new_version(&self, cx: &mut Context<'_, impl Store>, content: Content, before: &Record) -> Result<Version, Rejection> {
-        let version = new_version(cx.clock, cx.now, cx.time, content, before, self.log)?;
+        // The stamp exceeds all floors, but the clock names no further log, so that the next tombstone can be collected.
+        let collected = VectorClock::from_iter([(self.log, self.floors.clock().greatest())]);
+        let version = new_version(cx.clock, cx.now, cx.time, content, before, &collected, self.log)?;
         // Other nodes would refuse every call that carries this slot.
         let horizon = Horizon::at(cx.now.wall);
         if !horizon.reaches(version.stamp) || cx.members.me().owner() != OwnerId::FOUNDER && !horizon.reaches_easily(version.stamp) {

@@ -343,10 +343,8 @@ impl Requester {
                 .into_iter()
                 .for_each(|client| self.decided.push_back((cx.log.decided(), call, client, verdict.clone())));
         }
-        let has_voting_guest =
-            || cx.members.others().map(|(member, _)| member).chain([cx.members.me()]).any(|member| member.is_voting_guest());
         // The seal of an edit would let a guest delete the key.
-        let sealer = cx.credentials.filter(|_| edit.is_none() && has_voting_guest()).zip(cx.log_writer_id());
+        let sealer = cx.credentials.filter(|_| edit.is_none() && cx.has_voting_guest()).zip(cx.log_writer_id());
         let seal = sealer.map(|(credentials, log)| credentials.seal(log, (*period, cx.now.wall), id.blob, content));
         if !client.has_left {
             client.until = cx.now.instant + TIMEOUT;

@@ -82,6 +82,9 @@ fn log(event: &Event) {
             "this node and another member have separate message histories; choose the history to keep, and run \
              `gossip-cdn message adopt` on the nodes that have the other history"
         ),
+        Event::FloorLost => {
+            tracing::warn!("no surviving node had all records, so objects that were deleted may return after this recovery")
+        }
         Event::LogForked(fork) => tracing::error!(
             member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
             "the message history has forked: a member's ordered messages differ from this node's; run `gossip-cdn doctor` for advice"

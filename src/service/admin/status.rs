@@ -63,6 +63,7 @@ impl Service {
             records: status.root.count,
             blobs: usage.live_blobs,
             tombstones: usage.tombstones,
+            dropped: usage.dropped,
             conflicts: usage.conflicts,
             payloads: usage.payloads,
             payload_bytes: status.payload_bytes,

@@ -5,11 +5,14 @@
 //!    changed meanwhile.
 //! 3. A blob stays public only if both versions are.
 //! 4. Only trusted members are asked, because this node cannot check their description of a version.
+//!
+//! An object that this node has dropped (proposal 0070) is uploaded in the same way, unless its key exists.
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::model::bucket::BucketSettings;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Version, VersionId};
@@ -31,8 +34,8 @@ pub struct Survivor {
     /// The node that has its bytes; `None` for this one.
     holder: Option<Member>,
     blob: BlobId,
-    /// The record in which the lost version is the winner.
-    lost: Record,
+    /// The record in which the lost version is the winner; `None` for a dropped object.
+    lost: Option<Record>,
 }
 
 impl Service {
@@ -59,12 +62,42 @@ impl Service {
                 blob.is_public &= payload.is_public_blob();
                 blob.expires = None;
             }
-            Some(Survivor { version: older.id(), payload: old, holder, blob, lost: lost.clone() })
+            Some(Survivor { version: older.id(), payload: old, holder, blob, lost: Some(lost.clone()) })
         });
         // Among equal ones the last is chosen, which is this node's own.
         survivors.max_by_key(|survivor| survivor.version).ok_or_else(|| {
             Error::NotFound("no-older-version", "No node has an older version of this file. Upload it again, or delete it.".to_owned())
         })
+    }
+
+    /// Finds an object that this node has dropped.
+    pub fn find_dropped(&self, blob: BlobId) -> Result<Survivor, Error> {
+        let dropped = self.store.dropped(blob)?.filter(|_| !self.is_foreign_object(blob));
+        let found =
+            dropped.as_ref().and_then(|dropped| Some((dropped, dropped.content.payload()?, dropped.content.place()?, blob.owner()?)));
+        let Some((dropped, payload, (bucket, key), owner)) = found else {
+            return Err(Error::NotFound("not-dropped", "This node has not dropped that object within the last day.".to_owned()));
+        };
+        let settings = BucketSettings::of(&self.store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default());
+        if settings.is_none_or(|settings| settings.created > Some(dropped.stamp.wall())) {
+            return Err(Error::Conflict("bucket-removed", format!("The bucket of {bucket}/{key} was removed.")));
+        }
+        if dropped.content.is_archived() && self.store.dropped(BlobId::of_key(owner, bucket, key))?.is_some() {
+            return Err(Error::Conflict("not-current", format!("A later version of {bucket}/{key} was dropped too; salvage that one.")));
+        }
+        Ok(Survivor { version: dropped.id(), payload: payload.as_new_version(), holder: None, blob, lost: None })
+    }
+
+    /// The ids of the next objects that this node has dropped; empty after the last one.
+    pub fn dropped(&self, mut after: Option<BlobId>) -> Result<Vec<BlobId>, Error> {
+        loop {
+            let page = self.store.dropped_page(after, 1000)?;
+            let own = Vec::from_iter(page.iter().map(|(blob, _)| *blob).filter(|blob| !self.is_foreign_object(*blob)));
+            match page.last() {
+                Some((last, _)) if own.is_empty() => after = Some(*last),
+                Some(_) | None => return Ok(own),
+            }
+        }
     }
 
     /// The versions of a blob whose bytes a trusted member has, and then those that this node has.
@@ -94,7 +127,8 @@ impl Service {
             Some(holder) => self.reader.open_at(file, vec![holder], &all).await?,
             None => self.reader.open(file, None, &all).await?,
         };
-        let options = WriteOptions { condition: Condition(vec![Precondition::Clock(lost.join())]), ..WriteOptions::default() };
+        let precondition = lost.as_ref().map_or(Precondition::Absent, |lost| Precondition::Clock(lost.join()));
+        let options = WriteOptions { condition: Condition(vec![precondition]), ..WriteOptions::default() };
         let (target, bytes) = (self.blobs.target(Some(blob), None, &options)?, opened.stream(all).map_err(|_| Error::NoHolder));
         let kept = self.blobs.receive(target, payload.object(), Shape::DigestedFile, Box::pin(bytes)).await?;
         drop(permit);
@@ -105,7 +139,11 @@ impl Service {
         }
         let arrived = Arrived { kept, media_type: payload.media_type, kind: payload.kind, author };
         if is_object {
-            return self.buckets.put(arrived, options, RequiredBucket::Existing).await;
+            let written = self.buckets.put(arrived, options, RequiredBucket::Existing).await?;
+            if lost.is_none() {
+                self.store.forget_dropped(vec![blob]).await?;
+            }
+            return Ok(written);
         }
         let written = self.blobs.publish(Some(blob), vec![arrived], options).await?;
         written.into_iter().next().ok_or_else(|| Error::internal("an upload made no version"))

@@ -183,7 +183,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
             .delete(&Principal::Admin, batch.blob(self.service.buckets.owner), &WriteOptions::default())
             .await
         {
-            Ok(_) | Err(Error::Deleted(_)) => Ok(()),
+            Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => Ok(()),
             Err(error) => Err(error),
         };
         try_join_all(batches.iter().map(delete)).await.map(drop)

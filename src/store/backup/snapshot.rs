@@ -16,7 +16,7 @@ use crate::view::View;
 use crate::{INLINE_MAX, Identity, Pin, Store, Usage, reading, tables};
 
 /// The tables that a dump leaves out: the small payloads, the locations of files, and the state of the remote tier.
-const OMITTED_TABLES: [u8; 7] = [
+const OMITTED_TABLES: [u8; 8] = [
     tables::LOCATIONS.number,
     tables::INLINE.number,
     tables::SLICES.number,
@@ -24,6 +24,7 @@ const OMITTED_TABLES: [u8; 7] = [
     tables::OFFLOADED.number,
     tables::SPARE.number,
     tables::UNDELETED.number,
+    tables::SUMMARY.number,
 ];
 /// The single values that belong to one identity or one journal. The usage is written separately.
 const OMITTED_VALUES: [&str; 5] = [tables::SECRET, tables::INCARNATION, tables::JOURNAL_KEY, tables::JOURNALED, tables::USAGE];
@@ -88,7 +89,7 @@ fn is_claimed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool,
 
 impl Snapshot {
     /// The format of the dump. Raise it when a table that the dump includes changes its layout.
-    pub const FORMAT: u32 = 14;
+    pub const FORMAT: u32 = 15;
 
     /// The node whose store it shows.
     pub fn node(&self) -> NodeId {

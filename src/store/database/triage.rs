@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,8 +26,8 @@ use crate::tables::{self, rows};
 use crate::unless_damaged;
 use crate::view::Memtables;
 
-/// The tables whose rows have a hash of their own, or are compared with the records at each opening.
-const SELF_CHECKING: [u8; 12] = [
+/// The tables whose rows have a hash of their own, or are compared with the records after a triage.
+const SELF_CHECKING: [u8; 14] = [
     tables::RECORDS.number,
     tables::RETAINED_VERSIONS.number,
     tables::INLINE.number,
@@ -40,6 +40,8 @@ const SELF_CHECKING: [u8; 12] = [
     tables::OBJECTS.number,
     tables::ARCHIVE.number,
     tables::BUCKET_USAGE.number,
+    tables::COLLECTABLE.number,
+    tables::SUMMARY.number,
 ];
 /// The first byte of a leaf in redb's file format. Only other pages point to further pages.
 const LEAF: u8 = 1;
@@ -71,6 +73,11 @@ impl Mismatches {
     }
 }
 
+/// While this file exists, damaged blocks of the database at `database` may match their checksums.
+pub(crate) fn unchecked_path(database: &Path) -> PathBuf {
+    database.with_extension("unchecked")
+}
+
 impl Database {
     /// Gives new checksums to the blocks that do not match theirs, or fails if the database cannot be used. The database
     /// must be closed.
@@ -80,7 +87,10 @@ impl Database {
         if unless_damaged(|| is_tree_intact(path)).unwrap_or(false) {
             (0..file.len()? / BLOCK as u64).try_for_each(|block| file.accept(block))?;
         } else {
-            unless_damaged(|| check_tables(path, hasher))?.into_iter().try_for_each(|block| file.accept(block))?;
+            let damaged = unless_damaged(|| check_tables(path, hasher))?;
+            File::create(unchecked_path(path))?;
+            path.parent().map_or(Ok(()), crate::folder::sync_dir)?;
+            damaged.into_iter().try_for_each(|block| file.accept(block))?;
         }
         file.sync_data()?;
         self.health.clear_mismatch();

@@ -2,8 +2,8 @@
 //!
 //! A check compares the names in a folder of payloads with the database, one subfolder (*shelf*) at a time.
 //!
-//! 1. A payload whose file is gone counts as damaged ([`super::damage`]). At a start this is stored before the node
-//!    serves anything.
+//! 1. A payload whose file is gone counts as damaged ([`super::damage`]). At a start, a small store notes that
+//!    before the node serves anything.
 //! 2. A running node checks again whenever [`crate::disks::upkeep`] sees a reason. It also looks for one file in the
 //!    data folder each second, so it notices if most files are gone.
 //! 3. The file of a missing payload is never swept. If its bytes match its name, it counts as the node's copy again. So

@@ -5,6 +5,7 @@
 //! 2. The saved progress survives a restart of the node.
 
 use std::ops::Bound;
+use std::sync::atomic::Ordering;
 
 use bao_tree::io::sync::ReadAt as _;
 use gossip_cdn_protocol::{ContentHash, StoreError};
@@ -14,7 +15,7 @@ use crate::payloads::damage::Evidence;
 use crate::payloads::file_reader::{FileReader, ReadError};
 use crate::payloads::{self, PayloadReader};
 use crate::tables::rows;
-use crate::{Store, reading, tables};
+use crate::{Degraded, Store, reading, tables};
 
 /// How many bytes of a payload are checked in one step.
 const STEP: u64 = 1 << 20;
@@ -132,10 +133,30 @@ impl Store {
     pub(crate) fn check_rows(&self) -> Result<RowCheck, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
-            let checked = rows::check_share(&view, &self.shared.hasher, 0..=u8::MAX)?;
+            let mut checked = rows::Checked::new(&self.shared.hasher);
+            for partition in 0..=u8::MAX {
+                // A node that stops waits for this thread.
+                if self.shared.queue.is_closed() {
+                    return Err(redb::Error::DatabaseClosed);
+                }
+                checked.join(rows::check_share(&view, &self.shared.hasher, partition..=partition)?);
+            }
             let damaged = checked.damaged.len();
             Ok(RowCheck { damaged, are_indexes_right: damaged > 0 || checked.matches_indexes(&view)? })
         })
+    }
+
+    /// Does the check that the opening has left out, if it has. A fault degrades the store, and the reopening repairs it.
+    /// Blocks.
+    pub(crate) fn verify_records(&self) -> Result<(), StoreError> {
+        if self.shared.is_verified.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        match self.check_rows()? {
+            RowCheck { damaged: 0, are_indexes_right: true } => self.shared.is_verified.store(true, Ordering::Relaxed),
+            _ => self.shared.database.health.degrade(Degraded { why: "a record or an index is damaged".to_owned(), no_room: false }),
+        }
+        Ok(())
     }
 
     /// The progress of a scrub that was stored last.

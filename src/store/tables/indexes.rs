@@ -99,6 +99,9 @@ pub(crate) fn update(rows: &mut impl IndexRows, blob: BlobId, old: Option<&Recor
                 usage.published.insert(guest, after);
             }
         }
+        if let Some(floor) = record.collected_at() {
+            rows.set(tables::COLLECTABLE, &tables::collectable_bytes(floor, blob), (), is_there);
+        }
         if blob.is_hidden() {
             unfinished::index_key(blob, record).inspect(|key| rows.set(tables::UNFINISHED, key, (), is_there));
             tables::events::index_key(blob, record).inspect(|key| rows.set(tables::EVENTS, key, (), is_there));

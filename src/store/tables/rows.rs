@@ -3,9 +3,8 @@
 //! A row starts with a hash of the record's versions, and its key starts with a hash of the blob's GUID. These hashes
 //! serve as checksums. They cover everything except the SHA-256 digest of the payload.
 //!
-//! At startup, all rows are checked before anything is served. The same pass computes the *summary*, a digest of all
-//! records that nodes compare to find differences (anti-entropy). The summary is never stored, so a crash cannot leave
-//! it out of date.
+//! At startup, all rows are checked. That happens before anything is served, unless the database is large and has
+//! shown no damage ([`super::summary`]).
 //!
 //! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. The
 //!    record's payloads stay on disk, so they need not be fetched again. The node counts as incomplete until it has
@@ -28,7 +27,7 @@ use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
 use uuid::Uuid;
 
 use super::digest::Digest;
-use super::encoding;
+use super::{encoding, summary};
 use crate::payloads::pins::Pins;
 use crate::tables::{self, KeyBytes, OwnerBytes, RetainedBytes};
 use crate::view::{Memtables, View};
@@ -58,15 +57,22 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
-    fn new(hasher: &ItemHasher) -> Self {
+    pub(crate) fn new(hasher: &ItemHasher) -> Self {
         Self { damaged: Vec::new(), summary: Summary::new(hasher.sketch().clone()), implied: Digest::default() }
     }
 
-    /// Whether the indexes match the rows that were checked. An index whose pages are corrupt does not.
+    /// Adds the result for other rows.
+    pub(crate) fn join(&mut self, Self { damaged, summary, implied }: Self) {
+        self.damaged.extend(damaged);
+        self.summary.join(&summary);
+        self.implied.join(implied);
+    }
+
+    /// Whether the indexes and the summary match the rows that were checked. A corrupt page does not.
     pub(crate) fn matches_indexes(&self, view: &View) -> Result<bool, Error> {
-        match unless_damaged(|| Digest::of_indexes(view)) {
+        match unless_damaged(|| Ok((Digest::of_indexes(view)?, summary::kept(view, self.summary.sketch().hasher())?))) {
             Err(Error::Corrupted(_)) => Ok(false),
-            stored => Ok(stored? == self.implied),
+            stored => stored.map(|(digest, summary)| digest == self.implied && summary.is_none_or(|kept| kept == self.summary)),
         }
     }
 }
@@ -78,10 +84,7 @@ pub(crate) fn check(view: impl Fn() -> Result<View, Error> + Sync, hasher: &Item
     thread::scope(|scope| {
         let looking: Vec<_> = shares(threads).map(|share| scope.spawn(|| check_share(&view()?, hasher, share))).collect();
         looking.into_iter().try_fold(Checked::new(hasher), |mut all, share| {
-            let Checked { damaged, summary, implied } = share.join().unwrap_or_else(|panic| resume_unwind(panic))?;
-            all.damaged.extend(damaged);
-            all.summary.join(&summary);
-            all.implied.join(implied);
+            all.join(share.join().unwrap_or_else(|panic| resume_unwind(panic))?);
             Ok(all)
         })
     })
@@ -158,6 +161,8 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
     transaction.delete_table(tables::ARCHIVE.definition)?;
     transaction.delete_table(tables::UNFINISHED.definition)?;
     transaction.delete_table(tables::EVENTS.definition)?;
+    transaction.delete_table(tables::COLLECTABLE.definition)?;
+    transaction.delete_table(tables::SUMMARY.definition)?;
     transaction.delete_table(tables::BUCKET_USAGE.definition)?;
     transaction.delete_table(tables::MISSING.definition)?;
     transaction.delete_table(tables::DAMAGED.definition)?;
@@ -178,6 +183,7 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
         lost_shards: known.lost_shards,
         remote: known.remote,
         disks: known.disks,
+        dropped: known.dropped,
         ..Usage::default()
     };
     let (pins, mut from) = (Pins::default(), Some([0; 24]));

@@ -13,6 +13,7 @@ use std::thread::{Builder, JoinHandle};
 
 use redb::Error;
 
+use crate::view::Memtables;
 use crate::view::memtable::Memtable;
 use crate::{Shared, tables, unless_damaged};
 
@@ -72,11 +73,14 @@ fn join(thread: JoinHandle<Result<(), Error>>) -> Result<(), Error> {
 }
 
 /// Writes a frozen memtable to the tables, which then have all journal records before `until`.
-pub(crate) fn put(shared: &Shared, rows: &Memtable, until: u64) -> Result<(), Error> {
+pub(crate) fn put(shared: &Shared, rows: &Arc<Memtable>, until: u64) -> Result<(), Error> {
     let mut transaction = shared.database.begin_write()?;
     // Without quick repair, redb reads the whole file at a start after a crash, payloads included.
     transaction.set_quick_repair(true);
     rows.put_into(&transaction)?;
+    let view = Memtables::of(Arc::clone(rows), u64::MAX).view(|| shared.database.begin_read())?;
+    tables::summary::keep(&view, shared.hasher.sketch(), &transaction)?;
+    drop(view);
     tables::note_journaled(&transaction, until)?;
     transaction.commit()?;
     shared.commits.fetch_add(1, Ordering::Relaxed);

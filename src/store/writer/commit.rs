@@ -19,9 +19,10 @@
 //!
 //! Garbage collection is how a node reclaims disk space. A large payload is a file, which is unlinked after the commit.
 //! A small payload is a row in the database, whose pages are reused for later writes or given back to the file system
-//! ([`crate::database::trim`]). The node never removes the tombstones of deleted blobs.
+//! ([`crate::database::trim`]). So are those of the tombstones that the core removes ([`floors`]).
 
 mod eviction;
+mod floors;
 mod keeping;
 mod locations;
 mod offloading;
@@ -105,8 +106,8 @@ pub(crate) struct Outcome {
     pub(crate) replaced: u64,
     /// Bytes of the small payloads that were written.
     pub(crate) inline_added: u64,
-    /// Bytes of those that were removed.
-    pub(crate) inline_removed: u64,
+    /// Bytes of the small payloads and of the records that were removed.
+    pub(crate) removed: u64,
 }
 
 impl<'pins> Batch<'pins> {
@@ -159,8 +160,10 @@ impl<'pins> Batch<'pins> {
     /// Applies a change of the core.
     pub(crate) fn persist(&mut self, persist: &Persist) -> Result<(), Error> {
         for change in &persist.records {
+            persist.dropped_at.map_or(Ok(()), |now| self.keep_dropped(change, now))?;
             self.record(change.key, &change.record, change.state.0)?;
         }
+        self.follow_floors(persist)?;
         persist.pins.iter().try_for_each(|change| self.change_pin(*change))?;
         persist.keeping.iter().try_for_each(|(hash, change)| self.change_keeping(*hash, *change))?;
         if let Some(layout) = &persist.layout {
@@ -191,7 +194,12 @@ impl<'pins> Batch<'pins> {
     fn record(&mut self, key: RecordKey, new: &Record, state: u64) -> Result<(), Error> {
         let bytes = tables::key_bytes(key);
         let old = self.rows.get(tables::RECORDS, &bytes)?.map(|row| encoding::record_of(row.value())).transpose()?;
-        self.rows.insert_bytes(tables::RECORDS, &bytes, encoding::row(state, new).into());
+        if new.winner().is_some() {
+            self.rows.insert_bytes(tables::RECORDS, &bytes, encoding::row(state, new).into());
+        } else {
+            self.rows.remove(tables::RECORDS, &bytes);
+            self.outcome.removed += floors::TOMBSTONE_BYTES;
+        }
         for hash in retention::newly_kept(old.as_ref().unwrap_or(&Record::default()), new) {
             self.unmark_cache(hash)?;
         }
@@ -541,7 +549,7 @@ impl<'pins> Batch<'pins> {
         }
         self.rows.remove(tables::PAYLOADS, &hash.0);
         inline::remove(&mut self.rows, hash)?;
-        self.outcome.inline_removed += if size <= INLINE_MAX as u64 { size } else { 0 };
+        self.outcome.removed += if size <= INLINE_MAX as u64 { size } else { 0 };
         self.rows.remove(tables::UNOWNED, &hash.0);
         self.outcome.usage.payloads = self.outcome.usage.payloads.saturating_sub(1);
         self.outcome.usage.payload_bytes = self.outcome.usage.payload_bytes.saturating_sub(size);

@@ -173,6 +173,7 @@ impl Committer {
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
                 Request::Schedule(rows, _) => changes.reschedule(rows),
                 Request::Strays(disk, hashes, _) => changes.delete_strays(*disk, hashes, &self.shared)?,
+                Request::ForgetDropped(keys, _) => keys.iter().try_for_each(|key| changes.forget_dropped(key))?,
                 Request::Meta(name, value, _) => changes.note(name, value),
                 Request::Payload(..) | Request::Reopen(_) | Request::Checkpoint(_) | Request::Evict(_) | Request::Wake => (),
             }
@@ -195,7 +196,7 @@ impl Committer {
             self.shared.commits.fetch_add(1, Ordering::Relaxed);
             self.shared.journal_backlog.fetch_add(rows.len() as u64, Ordering::Relaxed);
             self.shared.owed.fetch_add(reserve::growth(rows.len() as u64, outcome.inline_added), Ordering::Relaxed);
-            let freed = |before: u64| Some((before + outcome.inline_removed).saturating_sub(outcome.inline_added));
+            let freed = |before: u64| Some((before + outcome.removed).saturating_sub(outcome.inline_added));
             self.shared.freed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, freed).ok();
             self.shared.recent.show(self.journal.sequence());
         }

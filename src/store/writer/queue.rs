@@ -16,6 +16,7 @@ use crate::disks::{DiskId, Location};
 use crate::payloads::pins::Pin;
 use crate::remote::RemoteChange;
 use crate::shards::ShardRow;
+use crate::tables::KeyBytes;
 use crate::{Booking, Shared, Store, log};
 
 /// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
@@ -92,6 +93,8 @@ pub(crate) enum Request {
     RemoteTier(RemoteChange, Reply),
     /// Deletes those files on a disk that the database does not list there, and that nothing waits for.
     Strays(DiskId, Vec<ContentHash>, Reply),
+    /// Gives up the dropped objects of these records.
+    ForgetDropped(Vec<KeyBytes>, Reply),
     /// Opens the store again.
     Reopen(Reply),
     /// Moves the whole journal into the tables, in a durable commit of the database.
@@ -121,6 +124,7 @@ impl Request {
             | Self::Schedule(..)
             | Self::RemoteTier(..)
             | Self::Strays(..)
+            | Self::ForgetDropped(..)
             | Self::Reopen(_)
             | Self::Checkpoint(_)
             | Self::Evict(_)
@@ -137,6 +141,7 @@ impl Request {
             | Self::Schedule(_, reply)
             | Self::RemoteTier(_, reply)
             | Self::Strays(.., reply)
+            | Self::ForgetDropped(_, reply)
             | Self::Reopen(reply)
             | Self::Checkpoint(reply)
             | Self::Evict(reply) => Some(reply),

@@ -79,6 +79,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("DELETE /-/disks", "", Only("admin-key")),
     ("POST /-/recover", "", Only("admin-key")),
     ("POST /-/salvage/{id}", "", AdminsAnd("")),
+    ("GET /-/dropped", "", AdminsAnd("")),
     ("POST /scrub", "", AdminsAnd("")),
     ("GET /-/keys", "", AdminsAnd("")),
     ("POST /-/keys", "", AdminsAnd("")),

@@ -96,6 +96,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/-/purges"),
     ("post", "/-/recover"),
     ("post", "/-/salvage/{id}"),
+    ("get", "/-/dropped"),
     ("post", "/-/sessions"),
     ("post", "/-/versions/{bucket}"),
     ("post", "/scrub"),

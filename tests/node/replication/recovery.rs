@@ -199,3 +199,33 @@ fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
     assert_eq!([node.delete("/app/dir/large").status, node.delete(&loose).status], [204; 2]);
     assert_eq!(run(at(node), &["ls", "--lost"]).expect(0).text(), "");
 }
+
+/// The recovery makes the returning node compare its records, as a log that has moved on would.
+#[test]
+fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salvage_it() {
+    let flags = ["--keep-tombstones", "0"];
+    let founder = Node::locked_with(&flags);
+    let mut nodes = vec![founder.add_member(&flags), founder.add_member(&flags), founder];
+    await_voters(&nodes, 3);
+    let bytes = noise(300_000, 1);
+    for path in ["/app/live", "/app/deleted"] {
+        write(&nodes[2], path, &[path.as_bytes(), &bytes].concat());
+        await_copy(&nodes[0], path);
+    }
+    nodes[0].server.kill();
+    eventually("it is deleted", || nodes[2].as_admin("DELETE", "/app/deleted").status != 503);
+    eventually("its tombstone is collected", || nodes[1..].iter().all(|node| node.status()["counters"]["tombstones_collected"] == 1));
+    let operate = |node: &Node, words: &[&str], code| run(at(node), words).expect(code).text().to_owned();
+    nodes[1].server.kill();
+    eventually("the nodes are missed", || alive(&nodes[2]) == 1);
+    operate(&nodes[2], &["data", "recover", "--yes"], 0);
+
+    nodes[..2].iter_mut().for_each(Node::restart);
+    eventually("it has caught up", || nodes[0].status()["dropped"] == 1 && nodes.iter().all(|node| node.root() == nodes[2].root()));
+    await_voters(&nodes, 3);
+    assert!(nodes.iter().all(|node| (node.read("/app/live").status, node.read("/app/deleted").status) == (200, 404)));
+    assert!(operate(&nodes[0], &["data", "salvage", "--dropped"], 2).contains("app/deleted"));
+    assert_eq!(nodes[1].read("/app/deleted").status, 404);
+    operate(&nodes[0], &["data", "salvage", "--dropped", "--yes"], 0);
+    assert!(nodes[1].read("/app/deleted").body.ends_with(&bytes) && nodes[0].status()["dropped"] == 0);
+}

@@ -16,11 +16,12 @@
 //!    old key again.
 //!
 //! [`memory`] relaxes these rules for disks that are copied or restored. [`ordered`] and [`reads`] add the rules
-//! of strong buckets and conditional writes.
+//! of strong buckets and conditional writes, and [`floors`] those of collected tombstones.
 //!
 //! At the end, every node must have exactly the durable versions that no other durable version covers, with their
 //! blocks and no others.
 
+mod floors;
 mod memory;
 mod ordered;
 mod reads;
@@ -95,6 +96,7 @@ pub(crate) struct Checker {
     memory: Memory,
     orders: ordered::Orders,
     visible: Visible,
+    collection: floors::Collection,
     /// A hostile guest may vote. The only promise left is that it invents no write.
     pub(crate) is_subverted: bool,
     /// The coordinator makes versions that no client has sent, because a bucket has versioning.
@@ -149,7 +151,7 @@ impl Checker {
     }
 
     fn holds(&self, blob: BlobId, record: &Record, id: VersionId) -> bool {
-        record.versions().iter().any(|version| version.id() == id || self.covers(blob, version.id(), id))
+        record.versions().iter().any(|version| version.id() == id || self.covers(blob, version.id(), id)) || self.is_collected(blob, id)
     }
 
     /// A node asks for a record to be persisted. `before` is the record that it had.
@@ -212,7 +214,9 @@ impl Checker {
         // No other node has seen a version that was lost before it was durable, so its stamp may be used again.
         let free = self.made(blob, id).is_none_or(|made| !made.durable && made.host == host) || twin.is_some();
         self.require(free, || format!("n{host} used the name {id} of {blob} twice"));
-        let covers = self.seen(blob, &writing.before);
+        let mut covers = self.seen(blob, &writing.before);
+        let is_gone = |id: &VersionId| self.is_collected(blob, *id) || id.writer.is_log() && self.memory.is_lost(blob, *id);
+        covers.extend(self.covered_by(blob, version).map(|made| made.version.id()).filter(is_gone));
         if twin == Some(false) {
             self.add_twin(blob, version.clone(), covers);
             return;
@@ -333,7 +337,9 @@ impl Checker {
     pub(crate) fn on_dropped(&mut self, host: usize, dropped: &Dropped) {
         let Dropped { key, version, held } = dropped;
         let covered = self.is_subverted || is_wild(key.blob) || held.iter().any(|other| self.covers(key.blob, *other, *version));
-        self.require(covered, || format!("n{host} deleted the bytes of {version} of {} too early", key.blob));
+        self.require(covered || self.is_collected(key.blob, *version), || {
+            format!("n{host} deleted the bytes of {version} of {} too early", key.blob)
+        });
     }
 
     /// For every blob, the durable versions that no durable version covers.
@@ -371,21 +377,28 @@ impl Checker {
         if let Some(blob) = found.keys().find(|blob| !expected.contains_key(blob) && !is_wild(**blob)) {
             return Some(format!("n{host} has {blob}, which was never durably written"));
         }
+        if let Some((blob, _)) = found.iter().find(|(_, record)| platter.floors().collect(record)) {
+            return Some(format!("n{host} keeps the tombstone of {blob} below its floor"));
+        }
         let (mut named, mut waiting) = (BTreeSet::new(), BTreeSet::new());
         for (blob, live) in expected {
             let versions = found.get(blob).map_or(&[][..], |record| record.versions());
             let ids: BTreeSet<VersionId> = versions.iter().map(Version::id).collect();
-            if let Some(lost) = live.difference(&ids).next() {
+            if let Some(lost) = live.difference(&ids).find(|id| !self.is_collected(*blob, **id)) {
                 let kind = if self.made(*blob, *lost).is_some_and(|made| made.acknowledged) { "acknowledged" } else { "durable" };
                 return Some(format!("n{host} lacks version {lost} of {blob}, which was {kind}"));
             }
-            if let Some(back) = ids.difference(live).next() {
+            let has_returned = |version: &&Version| !live.contains(&version.id());
+            if let Some(back) =
+                versions.iter().filter(has_returned).find(|version| !self.may_return(*blob, version, platter.floors())).map(Version::id)
+            {
                 return Some(format!("n{host} has version {back} of {blob}, which was covered"));
             }
             for Block { hash, .. } in versions.iter().flat_map(|version| version.content.blocks()) {
                 named.insert(hash);
                 match platter.files().get(&hash) {
                     None if self.memory.is_endangered(hash) && !here.contains(&hash) => _ = waiting.insert(*blob),
+                    None if versions.iter().any(|version| has_returned(&version)) => _ = waiting.insert(*blob),
                     None if is_placed && here.contains(&hash) => {}
                     None => return Some(format!("n{host} lacks the bytes {hash} of {blob}")),
                     Some(bytes) if bytes.hash() != hash => return Some(format!("n{host} holds wrong bytes for {hash}")),

@@ -11,6 +11,7 @@
 //! Payload content is not stored. A small [`Bytes`] value represents it and determines its hash, so corruption can
 //! still be detected.
 
+mod floors;
 mod keeping;
 pub(crate) mod shards;
 mod view;
@@ -31,6 +32,7 @@ use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::layout::code::{Piece, Shard};
 use gossip_cdn_protocol::model::layout::retention::{self, References};
 use gossip_cdn_protocol::model::object::archive;
+use gossip_cdn_protocol::model::record::floors::Floors;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId};
 
@@ -56,6 +58,7 @@ impl Bytes {
 
 /// A step that waits for the disk.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most steps are persists")]
 pub(crate) enum Queued {
     /// The file of a payload, under the hash by which it was requested.
     File { name: ContentHash, bytes: Bytes },
@@ -120,6 +123,7 @@ pub(crate) struct Platter {
     /// Bytes for payloads; plenty if `None`.
     space: Option<u64>,
     layout: Layout,
+    floors: Floors,
     members: BTreeMap<NodeId, Member>,
     contacts: Vec<String>,
     ledger: Ledger,
@@ -183,6 +187,9 @@ impl Platter {
                     fresh.extend(unknown.map(|version| (change.key.blob, version.id())));
                     let had: Vec<ContentHash> = hashes(before.versions()).filter(|hash| self.has_row(*hash)).collect();
                     self.put_record(change);
+                    if persist.dropped_at.is_some() {
+                        self.forget_dropped(change.key);
+                    }
                     let record = self.record(change.key);
                     let is_gone = |block: Block| had.contains(&block.hash) && !self.has_row(block.hash);
                     let gone = before.versions().iter().filter(|version| version.content.blocks().any(is_gone));
@@ -193,6 +200,7 @@ impl Platter {
                     }));
                 }
                 std::mem::take(&mut self.committing).into_iter().for_each(|hash| self.settle(hash));
+                self.follow_floors(persist);
                 handed_off = self.change_keeping(persist);
                 for member in &persist.members {
                     self.members.insert(member.id, member.clone());
@@ -267,6 +275,9 @@ impl Platter {
         }
         let key = change.key;
         let old = self.records.insert(key, (change.state, record.clone())).map(|(_, record)| record).unwrap_or_default();
+        if record.winner().is_none() {
+            self.records.remove(&key);
+        }
         let named = |record: &Record| -> BTreeSet<(ContentHash, u64)> { record.blocks().map(|block| (block.hash, block.size)).collect() };
         for (hash, size) in named(&record) {
             self.owners.entry(hash).or_insert((size, BTreeSet::new())).1.insert(key);
@@ -296,6 +307,10 @@ impl Platter {
 
     /// Releases covered versions whose covering bytes are here.
     fn release(&mut self, key: RecordKey) {
+        // The removal of a tombstone ends no wait.
+        if !self.records.contains_key(&key) {
+            return;
+        }
         let Some(mut retained) = self.retained.remove(&key) else { return };
         let before: Vec<ContentHash> = hashes(&retained).collect();
         let record = self.record(key);
@@ -397,9 +412,13 @@ impl Platter {
         self.records.iter().map(|(key, (_, record))| (key, record))
     }
 
-    /// Whether the record of that key covers a version.
-    pub(crate) fn covers(&self, key: RecordKey, version: &Version) -> bool {
-        self.records.get(&key).is_some_and(|(_, record)| record.covers(version))
+    /// The record of that key, unless it is only in the base.
+    pub(crate) fn own_record(&self, key: RecordKey) -> Option<&Record> {
+        self.records.get(&key).map(|(_, record)| record)
+    }
+
+    pub(crate) fn floors(&self) -> &Floors {
+        &self.floors
     }
 
     /// The log.
@@ -514,15 +533,14 @@ impl Disk {
         std::mem::take(&mut self.platter.borrow_mut().released)
     }
 
-    /// Removes a damaged record, as the store does at a start, and marks the records as incomplete.
-    pub(crate) fn remove_damaged(&self, key: RecordKey) {
+    /// Removes a damaged record, as the store does at a start. If it `is_noticed`, marks the records as incomplete.
+    pub(crate) fn remove_damaged(&self, key: RecordKey, is_noticed: bool) {
         let mut platter = self.platter.borrow_mut();
         let Some((state, _)) = platter.records.get(&key).cloned() else { return };
         platter.put_record(&RecordChange { key, state, record: Record::default() });
-        platter.records.remove(&key);
         let retained = platter.retained.remove(&key).unwrap_or_default();
         hashes(&retained).for_each(|hash| platter.settle(hash));
-        if self.plant != Some(Plant::DamageIgnored) {
+        if self.plant != Some(Plant::DamageIgnored) && is_noticed {
             let decided = platter.log.decided();
             platter.log.apply(LogChange::Lack(decided));
         }

@@ -23,6 +23,10 @@ pub struct Coverage {
     pub skips: u64,
     /// Catch-ups that ended.
     pub catch_ups: u64,
+    /// Tombstones that nodes removed below their floors.
+    pub collected: u64,
+    /// Records that lost versions because other nodes lacked them.
+    pub dropped: u64,
     /// Recoveries that founded a timeline.
     pub recoveries: u64,
     /// Nodes that an operator had to move to another log.
@@ -171,6 +175,9 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
             total(|outcome| outcome.coverage.recoveries),
             total(|outcome| outcome.coverage.adoptions),
         );
+    }
+    if let collected @ 1.. = total(|outcome| outcome.coverage.collected) {
+        text += &format!("tombstones collected {collected}, records dropped {}\n", total(|outcome| outcome.coverage.dropped));
     }
     if let plain @ 1.. = total(|outcome| outcome.coverage.plain_take_overs) {
         text += &format!(

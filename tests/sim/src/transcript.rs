@@ -153,6 +153,7 @@ impl Transcript {
             Event::NoHolder(name) => format!("no holder of {}", hash(*name)),
             Event::Delivered(place) => format!("{} is delivered as {}", self.message(place.id), place.index),
             Event::LogJoined(founding) => format!("log of {}", self.node(founding.founder)),
+            Event::FloorLost => "that deleted objects may return".into(),
             Event::LogForked(fork) => format!("{} differs in slot {:?}", self.node(fork.node), fork.slot),
             Event::LogsApart(id, founding) => format!("{} belongs to a log of {}", self.node(*id), self.node(founding.founder)),
             Event::Silent(id) => format!("no heartbeat of {}", self.node(*id)),

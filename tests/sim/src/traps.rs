@@ -4,6 +4,7 @@
 //! with the bug and hold without it.
 
 pub mod copies;
+pub mod tombstones;
 mod uploads;
 
 use std::time::Duration;
@@ -24,8 +25,14 @@ const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: u64 = 10;
 
 /// Periods of a fifth of a second, and no more of a tail than the rules demand.
-pub const BRIEF: Retention =
-    Retention { period: Duration::from_millis(200), period_bytes: 1 << 20, tail: Duration::ZERO, tail_bytes: 0, slots: 2 };
+pub const BRIEF: Retention = Retention {
+    period: Duration::from_millis(200),
+    period_bytes: 1 << 20,
+    tail: Duration::ZERO,
+    tail_bytes: 0,
+    slots: 2,
+    tombstones: Duration::from_hours(1),
+};
 
 /// A scenario, and the bug that it catches.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +43,15 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 42] = [
+pub const TRAPS: [Trap; 50] = [
+    Trap { plant: Plant::Core(Bug::NoRefusal), script: tombstones::a_catch_up_is_slow },
+    Trap { plant: Plant::Core(Bug::NothingDropped), script: tombstones::a_node_returns_after_the_floor },
+    Trap { plant: Plant::Core(Bug::DropAboveFloor), script: tombstones::a_node_returns_after_the_floor },
+    Trap { plant: Plant::Core(Bug::FloorNotAdopted), script: tombstones::a_node_returns_after_the_floor },
+    Trap { plant: Plant::Core(Bug::IncompleteVouches), script: tombstones::a_catch_up_is_slow },
+    Trap { plant: Plant::Core(Bug::NoWitness), script: tombstones::a_source_has_lost_a_record_unawares },
+    Trap { plant: Plant::Core(Bug::GiverUpVouches), script: tombstones::an_only_voter_has_lost_a_record },
+    Trap { plant: Plant::Core(Bug::RecoveryBelowFloor), script: tombstones::a_stale_node_recovers },
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
     Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
     Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },

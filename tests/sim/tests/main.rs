@@ -27,4 +27,5 @@ mod scenarios;
 mod second_copy;
 mod strong;
 mod swarm;
+mod tombstones;
 mod uploads;

@@ -28,6 +28,7 @@ pub(super) fn of_core(counters: Counters) -> Vec<(&'static str, &'static str, u6
         barriers: "Rounds in which this node asked the voters for the log's position, for strongly consistent reads",
         barriers_failed: "Strongly consistent reads that timed out waiting for the voters or the log",
         early_versions: "Writes to strong buckets that arrived by gossip before they arrived through the log",
+        tombstones_collected: "Tombstones of deleted keys that this node has removed",
         catch_ups: "Times that this node compared all its records because it had missed a deleted part of the log",
         records_received: "Records received from other nodes by gossip or anti-entropy",
         conflicts: "Writes found to be concurrent with another write to the same blob",

@@ -264,7 +264,7 @@ impl Replica {
                 let vote = ballot.filter(|_| !self.ordered.has_voted(*ballot, *slot));
                 names.find_map(|id| self.denial_of_name(id)).or(vote.map(Conflict::UnknownVote))
             }
-            Part::Outcome(..) | Part::Number(_) | Part::List(..) => None,
+            Part::Outcome(..) | Part::Floor(_) | Part::Number(_) | Part::List(..) => None,
         }
     }
 

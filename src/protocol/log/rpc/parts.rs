@@ -18,6 +18,7 @@ use crate::log::ordered::{Accepted, Ballot, Batch, Entry, MAX_AHEAD, MAX_BATCH, 
 use crate::log::outcome::Outcome;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
+use crate::model::record::floors::Floor;
 use crate::model::record::is_within_limits;
 use crate::model::version::Malformed;
 
@@ -28,6 +29,8 @@ pub enum Part<'a> {
     Message(Channel, &'a Message),
     /// The outcome of an ordered write, and whether its batch has no other kind of entry.
     Outcome(&'a Outcome, bool),
+    /// A new floor.
+    Floor(Floor),
     /// The name of a causal message.
     Name(MessageId),
     /// A ballot.
@@ -52,6 +55,8 @@ impl Part<'_> {
                 Some(version) if !is_within_limits(std::slice::from_ref(version), 0) => Err(Malformed::RecordTooLarge.into()),
                 Some(version) => Ok(version.validate(horizon).and(version.content.fits(outcome.request.blob).map_err(Malformed::from))?),
             },
+            Self::Floor(Floor { log, stamp }) if log.is_log() && horizon.reaches(stamp) => Ok(()),
+            Self::Floor(_) => Err(MessageError::InvalidOutcomes),
             Self::Ballot(Ballot { round: number, .. }) | Self::Number(number) => Ok(horizon.counts([number])?),
             Self::Traces(Traces { causal, ordered, ballot, slot }) => {
                 Ok(horizon.counts([*causal, *ordered, *slot].into_iter().chain(ballot.map(|ballot| ballot.round)))?)
@@ -206,6 +211,7 @@ fn each_of_batch<E>(slot: u64, batch: &Batch, see: See<'_, E>) -> Result<(), E> 
         }
         Entry::Outcomes(outcomes) => {
             see(Part::Number(outcomes.period))?;
+            outcomes.floor.into_iter().try_for_each(|floor| see(Part::Floor(floor)))?;
             see(Part::List(outcomes.list.len(), MAX_BATCH))?;
             outcomes.list.iter().try_for_each(|outcome| see(Part::Outcome(outcome, batch.entries.len() == 1)))
         }

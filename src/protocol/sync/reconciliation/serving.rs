@@ -154,10 +154,10 @@ pub(super) fn scan_all<S: Store>(partitions: &[u8], from: KeyHash, records: &Rec
         let found = scan(KeyHash::first_of(*partition).max(from), *partition, limit, records)?;
         items.extend(found.items);
         if found.next.is_some() {
-            return Ok(ItemsAnswer { items, next: found.next });
+            return Ok(ItemsAnswer { items, next: found.next, complete: None });
         }
     }
-    Ok(ItemsAnswer { items, next: None })
+    Ok(ItemsAnswer { items, next: None, complete: None })
 }
 
 /// The items of one partition from `from` on, which lies in it; `limit` at most.
@@ -169,16 +169,16 @@ fn scan<S: Store>(from: KeyHash, partition: u8, limit: usize, records: &Records<
         start = if page.len() < SCAN_PAGE { None } else { page.last().and_then(|(key, _)| next_key(*key)) };
         for (_, item) in page {
             if item.key.partition() != partition {
-                return Ok(ItemsAnswer { items, next: None });
+                return Ok(ItemsAnswer { items, next: None, complete: None });
             }
             // Items of one key hash stay together. Otherwise the next page would begin in their middle.
             if items.len() >= limit && items.last().is_none_or(|last| last.key != item.key) {
-                return Ok(ItemsAnswer { items, next: Some(item.key.0) });
+                return Ok(ItemsAnswer { items, next: Some(item.key.0), complete: None });
             }
             items.push(item);
         }
     }
-    Ok(ItemsAnswer { items, next: None })
+    Ok(ItemsAnswer { items, next: None, complete: None })
 }
 
 /// Takes records from the front of `keys` until a message is full. Skips those that may not leave yet.
@@ -215,7 +215,7 @@ pub fn records_of<S: Store>(ask: &[KeyHash], records: &Records<S>) -> Result<Rec
         give.extend(entries);
         seen += 1;
     }
-    Ok(RecordsAnswer { give, seen })
+    Ok(RecordsAnswer { give, seen, complete: None })
 }
 
 #[cfg(test)]

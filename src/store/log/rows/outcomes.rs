@@ -1,7 +1,7 @@
 //! The on-disk encoding of a slot of ordered writes. Numbers in parentheses are sizes in bytes.
 //!
 //! ```text
-//! outcomes   period, count, then each outcome
+//! outcomes   period, the floor as a list of at most one stamp (8) and log (16), count, then each outcome
 //! outcome    blob (16), name of the request (16), requester (16), kind of verdict (1), the fields of the verdict
 //! ```
 //!
@@ -10,6 +10,7 @@
 
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::record::floors::Floor;
 use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
 use redb::Error;
 use uuid::Uuid;
@@ -38,6 +39,10 @@ const SOURCE_GONE: u8 = 17;
 
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
+    match outcomes.floor {
+        Some(Floor { log, stamp }) => write_version_id(bytes, &[1], VersionId { stamp, writer: log }),
+        None => bytes.push(0),
+    }
     write_number(bytes, outcomes.list.len() as u64);
     for Outcome { request, requester, verdict } in &outcomes.list {
         [request.blob.0, request.name, requester.0].iter().for_each(|id| bytes.extend_from_slice(id.as_bytes()));
@@ -81,11 +86,12 @@ fn write_version_id(bytes: &mut Vec<u8>, head: &[u8], id: VersionId) {
 
 pub(super) fn read(rest: &mut Rest<'_>) -> Result<Outcomes, Error> {
     let period = rest.number()?;
+    let floor = if rest.array()? == [0] { None } else { Some(Floor { stamp: rest.stamp()?, log: rest.node()? }) };
     let list = (0..rest.number()?).map(|_| {
         let request = RequestId { blob: BlobId(Uuid::from_bytes(rest.array()?)), name: Uuid::from_bytes(rest.array()?) };
         Ok(Outcome { request, requester: rest.node()?, verdict: read_verdict(rest)? })
     });
-    Ok(Outcomes { period, list: list.collect::<Result<_, Error>>()? })
+    Ok(Outcomes { period, floor, list: list.collect::<Result<_, Error>>()? })
 }
 
 fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {

@@ -3,6 +3,7 @@
 use gossip_cdn_protocol::Content;
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::model::condition::Rejection;
+use gossip_cdn_protocol::model::record::floors::Floor;
 
 use super::*;
 
@@ -15,7 +16,11 @@ fn making(record: &Record) -> Verdict {
 }
 
 fn slot_of(list: Vec<Outcome>) -> Batch {
-    Batch::of(vec![Entry::Outcomes(Outcomes { period: 300, list })])
+    Batch::of(vec![Entry::Outcomes(Outcomes {
+        period: 300,
+        list,
+        floor: Some(Floor { log: node(9), stamp: gossip_cdn_protocol::Stamp(7) }),
+    })])
 }
 
 /// A slot with the first `count` kinds of verdicts.

@@ -139,6 +139,7 @@ impl Checker {
 
     /// An only voter asks its disk to decide outcomes. A crash may still lose them.
     pub(crate) fn on_decided_alone(&mut self, host: usize, outcomes: &Outcomes) {
+        self.collection.on_decided(outcomes);
         outcomes.versions().for_each(|(outcome, version)| self.add_ordered(host, outcome.request.blob, version));
     }
 
@@ -168,7 +169,7 @@ impl Checker {
         self.made.get(&blob).into_iter().flat_map(BTreeMap::values)
     }
 
-    fn covered_by(&self, blob: BlobId, version: &Version) -> impl Iterator<Item = &Made> {
+    pub(super) fn covered_by(&self, blob: BlobId, version: &Version) -> impl Iterator<Item = &Made> {
         self.versions_of(blob).filter(|made| version.dominates(&made.version))
     }
 
@@ -177,6 +178,12 @@ impl Checker {
         let versions = self.orders.logs.get(&version.writer).and_then(|log| log.versions.get(&blob));
         versions.is_some_and(|versions| versions.iter().rev().any(|(_, decided)| decided == version))
             || version.writer.is_log() && self.is_doubted(version.writer)
+    }
+
+    /// Whether a recovery has merged that version, and its log has not decided it.
+    pub(super) fn is_only_salvaged(&self, blob: BlobId, id: VersionId) -> bool {
+        let decided = self.orders.logs.get(&id.writer).and_then(|log| log.versions.get(&blob));
+        self.is_doubted(id.writer) && !decided.into_iter().flatten().any(|(_, version)| version.id() == id)
     }
 
     /// Whether a later write has replaced that version.
@@ -193,17 +200,23 @@ impl Checker {
     /// Whether a node of that log must show `own`, the log's version, because no other version can win.
     pub(super) fn is_certain(&self, log_id: NodeId, blob: BlobId, own: Option<&Version>) -> bool {
         let loses = |other: &Version, own: &Version| {
-            own.dominates(other) || other.writer.timeline() < log_id.timeline() && other.clock.entry(log_id) < own.stamp
+            own.dominates(other)
+                || !self.collection.has_collected(own)
+                    && other.writer.timeline() < log_id.timeline()
+                    && other.clock.entry(log_id) < own.stamp
         };
         let mut others = self.versions_of(blob).map(|made| &made.version).filter(|other| other.writer != log_id);
-        !self.is_doubted(log_id) && others.all(|other| own.is_some_and(|own| loses(other, own)))
+        !self.is_doubted(log_id)
+            && !own.is_some_and(|own| self.may_be_undone(own))
+            && others.all(|other| own.is_some_and(|own| loses(other, own)))
     }
 
     /// A majority has accepted the outcomes of the next slot of that log.
     pub(crate) fn on_chosen(&mut self, log_id: NodeId, slot: u64, outcomes: &Outcomes) {
         if self.is_subverted {
-            return;
+            return self.collection.on_decided(outcomes);
         }
+
         for outcome in outcomes.list.iter().filter(|outcome| !is_wild(outcome.request.blob)) {
             let blob = outcome.request.blob;
             if let Err(what) = self.check_outcome(log_id, outcomes.period, outcome) {
@@ -216,6 +229,7 @@ impl Checker {
                 self.orders.logs.entry(log_id).or_default().versions.entry(blob).or_default().push((slot, version.clone()));
             }
         }
+        self.check_floor(log_id, slot, outcomes);
     }
 
     fn check_outcome(&mut self, log_id: NodeId, period: u64, outcome: &Outcome) -> Result<(), &'static str> {
@@ -307,6 +321,11 @@ impl Checker {
                 *replaced == value.is_some() && reasons.iter().flatten().all(is_allowed)
             }
             Verdict::Rejected(Rejection::NoRoom) => self.was_short,
+            Verdict::Rejected(Rejection::Unknown | Rejection::Deleted(_))
+                if log.last(blob).is_some_and(|last| self.collection.has_collected(last)) =>
+            {
+                request.content.is_tombstone()
+            }
             // Only the clients of other blobs restore versions.
             Verdict::Rejected(Rejection::NoSuchVersion) => bucket.is_none(),
             // Without its settings, the coordinator cannot know that the bucket of other clients is eventual.

@@ -26,14 +26,6 @@ impl Log {
         let versions = self.versions.get(&blob)?;
         versions[..versions.partition_point(|(of, _)| *of <= slot)].last().map(|(_, version)| version)
     }
-
-    /// The first slot after which the blob has that version, and the first one after which it no longer has it.
-    fn span(&self, blob: BlobId, version: Option<&Version>) -> Option<(u64, u64)> {
-        let versions = self.versions.get(&blob).map_or(&[][..], Vec::as_slice);
-        let end = |next: usize| versions.get(next).map_or(u64::MAX, |(slot, _)| *slot);
-        let Some(version) = version else { return Some((0, end(0))) };
-        versions.iter().rposition(|(_, own)| own == version).map(|n| (versions[n].0, end(n + 1)))
-    }
 }
 
 impl Checker {
@@ -60,7 +52,7 @@ impl Checker {
     /// The first slot after which a read could show these records.
     fn place_read(&self, log_id: NodeId, visible: u64, records: &[(BlobId, Record)]) -> Result<u64, String> {
         let Some(log) = self.orders.logs.get(&log_id) else { return Ok(0) };
-        let (mut first, mut end) = (visible, u64::MAX);
+        let mut certain = Vec::new();
         for (blob, record) in records {
             let least = log.version_at(*blob, visible);
             let base = log.base.get(blob).into_iter().flat_map(Record::versions);
@@ -68,24 +60,29 @@ impl Checker {
                 return Err(format!("is stale: it misses {} of {blob}, although slot {visible} was visible", missed.id()));
             }
             let own = record.versions().iter().find(|version| version.writer == log_id).or(least);
-            if self.is_certain(log_id, *blob, own) {
-                let (from, until) = log.span(*blob, record.winner()).ok_or_else(|| format!("shows a version of {blob} that has lost"))?;
-                (first, end) = (first.max(from), end.min(until));
-            }
+            let later = log.versions.get(blob).into_iter().flatten().filter(|(slot, _)| *slot > visible).map(|(_, version)| version);
+            let mut possible = later.filter(|version| self.collection.has_collected(version)).map(Some).chain([own]);
+            certain.extend(possible.all(|own| self.is_certain(log_id, *blob, own)).then_some((*blob, record)));
         }
-        if first < end { Ok(first) } else { Err(format!("shows a state that never was: slot {first} without slot {end}")) }
+        let shows = |record: &Record, version: Option<&Version>| {
+            record.winner() == version || !record.is_live() && version.is_some_and(|version| self.collection.has_collected(version))
+        };
+        let changes = certain.iter().filter_map(|(blob, _)| log.versions.get(blob)).flatten().map(|(slot, _)| *slot);
+        let slots = changes.filter(|slot| *slot > visible).chain([visible]);
+        let first = slots.filter(|slot| certain.iter().all(|(blob, record)| shows(record, log.version_at(*blob, *slot)))).min();
+        first.ok_or_else(|| format!("shows a state that never was since slot {visible}"))
     }
 
     /// Whether a record covers that version, or no disk does any more.
     fn is_covered(&self, blob: BlobId, record: &Record, version: &Version) -> bool {
-        record.covers(version) || self.memory.is_lost(blob, version.id())
+        record.covers(version) || self.is_collected_from(blob, record, version) || self.memory.is_lost(blob, version.id())
     }
 
     /// A complete disk has applied that slot.
-    pub(crate) fn on_applied(&mut self, host: usize, log_id: NodeId, slot: u64, has: impl Fn(BlobId, &Version) -> bool) {
+    pub(crate) fn on_applied<'a>(&mut self, host: usize, log_id: NodeId, slot: u64, record: impl Fn(BlobId) -> &'a Record) {
         let Some(log) = self.orders.logs.get(&log_id) else { return };
         let mut versions = log.versions.keys().filter_map(|blob| Some((*blob, log.version_at(*blob, slot)?)));
-        if let Some((blob, version)) = versions.find(|(blob, version)| !has(*blob, version) && !self.memory.is_lost(*blob, version.id())) {
+        if let Some((blob, version)) = versions.find(|(blob, version)| !self.is_covered(*blob, record(*blob), version)) {
             self.fail(format!("n{host} has applied slot {slot}, and lacks {} of {blob}", version.id()));
         }
     }

@@ -1,6 +1,7 @@
 //! Gives the protocol core read access to the committed state of a simulated disk.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -14,8 +15,9 @@ use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::record::floors::{Floor, Floors};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{ContentHash, Record, Store, StoreError};
+use gossip_cdn_protocol::{BlobId, ContentHash, Record, Stamp, Store, StoreError};
 
 use super::Platter;
 use crate::plant::Plant;
@@ -52,6 +54,17 @@ impl Store for View {
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let platter = self.0.borrow();
         Ok(platter.items(from).take(limit).collect())
+    }
+
+    fn floors(&self) -> Result<Floors, StoreError> {
+        Ok(self.0.borrow().floors.clone())
+    }
+
+    fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
+        let platter = self.0.borrow();
+        let all = platter.records().filter_map(|(key, record)| Some((record.collected_at()?, key.blob)));
+        let below = all.filter(|(at, _)| at.log == floor.log && at.stamp <= floor.stamp).map(|(at, blob)| (at.stamp, blob));
+        Ok(BTreeSet::from_iter(below).into_iter().take(limit).collect())
     }
 
     fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {

@@ -42,13 +42,18 @@ impl World {
 
     /// Kills a host's process. At its next start the store finds the record of that blob damaged, and removes it.
     pub fn damage(&mut self, number: usize, blob: BlobId) {
+        self.remove_record(number, blob, true);
+    }
+
+    /// The same. Unless the loss `is_noticed`, the host still counts as complete, as after a bug.
+    pub(crate) fn remove_record(&mut self, number: usize, blob: BlobId, is_noticed: bool) {
         let Some(key) = self.hosts[number].core.as_ref().map(|core| core.records().key(blob)) else { return };
         self.kill(number, usize::MAX);
         if self.hosts[number].disk.record(key).winner().is_some() {
             self.note(Some(number), format_args!("has a damaged record of {}", crate::transcript::blob(blob)));
             self.acted(FaultKind::DamagedRecord);
             self.placed.on_loss(self.now, None);
-            self.spoil(number, |disk| disk.remove_damaged(key));
+            self.spoil(number, |disk| disk.remove_damaged(key, is_noticed));
         }
     }
 

@@ -18,6 +18,7 @@ use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Sc
 use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::record::floors::Floor;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Ack, Acks, Envelope, MembersRequest, RecordEntry, Request, Rumors, VERSION};
 use gossip_cdn_protocol::wire::{Freeze, PinRequest, Submission, WantedPin, WriteRequest};
@@ -243,7 +244,9 @@ impl World {
             2 => {
                 let outcome =
                     Outcome { request: id, requester: writer, verdict: Verdict::Written { version: Box::new(version), replaced: true } };
-                let batch = Batch::of(vec![ordered::Entry::Outcomes(Outcomes { period, list: vec![outcome] })]);
+                let floor = self.rng.random_ratio(1, 4).then_some(Floor { log: log_id, stamp });
+                let list = if floor.is_some() { vec![] } else { vec![outcome] };
+                let batch = Batch::of(vec![ordered::Entry::Outcomes(Outcomes { period, list, floor })]);
                 let news = News { slots: [(replica.decided() + 1, batch)].into(), ..News::default() };
                 Request::Log(Box::new(LogCall { log, ask: Ask::News(news) }))
             }

@@ -13,7 +13,7 @@ use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore};
 use gossip_cdn_protocol::log::outcome::{Outcomes, Verdict};
 use gossip_cdn_protocol::model::condition::Rejection;
 use gossip_cdn_protocol::model::item::ItemHasher;
-use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist, Version};
+use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist, Record, Version};
 
 use super::{CLUSTER, World};
 use crate::client::Bucket;
@@ -83,6 +83,11 @@ impl World {
                 self.checker.on_decided_alone(number, outcomes);
             }
         }
+        persist.floors.iter().for_each(|floors| self.checker.on_floors(number, floors));
+        match persist.dropped_at {
+            Some(_) => self.coverage.dropped += persist.records.len() as u64,
+            None => self.coverage.collected += persist.records.iter().filter(|change| change.record.winner().is_none()).count() as u64,
+        }
     }
 
     /// Changes of a host's log have become durable.
@@ -114,7 +119,8 @@ impl World {
         for (outcome, version) in outcomes.versions() {
             let Some(request) = self.checker.request(outcome.request) else { continue };
             let pinned = Durability { since: request.began, disks: request.disks.min(voters) };
-            let inherited = |hash| request.sources.iter().find_map(|source| self.ordering.newest.get(source)?.blocks.get(&hash).copied());
+            let in_this_log = |source| self.ordering.newest.get(source).filter(|newest| newest.founding == founding);
+            let inherited = |hash| request.sources.iter().find_map(|source| in_this_log(source)?.blocks.get(&hash).copied());
             let blocks = version.content.blocks().map(|block| (block.hash, inherited(block.hash).unwrap_or(pinned))).collect();
             let newest = Newest { founding, version: version.clone(), sources: request.sources.clone(), blocks };
             self.count_take_over(&newest.sources);
@@ -148,7 +154,8 @@ impl World {
         let (log, slot) = (founding.writer_id(host.network), platter.log().decided());
         self.checker.on_visible(log, slot);
         if !platter.log().is_incomplete() {
-            self.checker.on_applied(number, log, slot, |blob, version| platter.covers(hasher.key(blob), version));
+            let none = Record::default();
+            self.checker.on_applied(number, log, slot, |blob| platter.own_record(hasher.key(blob)).unwrap_or(&none));
         }
     }
 

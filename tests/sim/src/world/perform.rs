@@ -122,6 +122,7 @@ impl World {
             | Noted::RelaysChanged(_)
             | Noted::Reachability(_)
             | Noted::Expelled
+            | Noted::FloorLost
             | Noted::Silent(_) => {}
         }
     }

@@ -56,6 +56,10 @@ impl World {
             self.run_until(self.now + SLEEP - seconds * SECOND);
             self.keep_busy(2 * seconds);
         }
+        if self.retention.tombstones < Retention::default().tombstones && self.hosts.len() > 2 && self.rng.random() {
+            self.miss_deletes();
+            self.keep_busy(seconds / 2);
+        }
         self.heal();
         if self.checker.is_subverted {
             return self.run_for(Duration::from_secs(2));
@@ -63,6 +67,23 @@ impl World {
         self.relieve_placement();
         self.serve_at_last(HEALING);
         self.come_to_rest(self.hosts.len());
+    }
+
+    /// One host is away while keys are deleted, the floor passes and the tail is cut. It returns among further faults.
+    fn miss_deletes(&mut self) {
+        self.run_for(Duration::from_secs(5));
+        let away = self.rng.random_range(0..self.hosts.len());
+        let cut = self.split([away]);
+        for step in 0..24 {
+            // Only the first of these deletes find their keys.
+            self.repeat(if step < 8 { STRONG[0].delete(step % 2) } else { STRONG[1].delete(0) });
+            self.run_for(4 * STEP);
+        }
+        let at = self.now + self.rng.random_range(0..2 * SECOND);
+        self.at(at, Event::Mend(cut));
+        // A key that is written again no longer depends on the floor.
+        self.settings.writes = self.rng.random_range(0..16);
+        self.at(at, Event::Trouble);
     }
 
     pub(super) fn draw_retention(&mut self) {
@@ -73,6 +94,11 @@ impl World {
             tail: Duration::from_millis(100 << self.rng.random_range(0..8)),
             tail_bytes: 1000 << self.rng.random_range(0..7),
             slots: [2, 2, 3, 4, 4, 8, 16, usual.slots].choose(&mut self.rng).copied().unwrap_or(usual.slots),
+            tombstones: if self.rng.random_ratio(1, 4) {
+                usual.tombstones
+            } else {
+                Duration::from_millis(1 << self.rng.random_range(0..12))
+            },
         };
         if self.retention.slots == usual.slots {
             // A node has to miss that many slots before it passes over any.

@@ -34,6 +34,7 @@ use rand::seq::IteratorRandom;
 
 use super::{Event, SECOND, World};
 use crate::client::{ClientRequest, KEYS, STRONG};
+use crate::traps::tombstones::FORGETFUL;
 
 /// How many requests the clients send.
 const REQUESTS: u32 = 150;
@@ -87,6 +88,9 @@ impl World {
     }
 
     fn keep_versions_busy(&mut self, mut clients: Clients, requests: u32) {
+        if self.rng.random() {
+            self.retain(FORGETFUL);
+        }
         self.make_versioned_bucket();
         self.write_and_wait(0, STRONG[0].put(0, 0));
         let by_guid = self.write_and_wait(0, ClientRequest::delete(STRONG[0].settings));
@@ -340,7 +344,10 @@ impl World {
             let current =
                 records.get(&BlobId::of_key(OwnerId::FOUNDER, bucket, key)).and_then(|record| record.winner()?.content.version_id());
             let was_written = |id| current == Some(id) || records.contains_key(&BlobId::of_archived(OwnerId::FOUNDER, bucket, key, id));
-            self.checker.require(version.is_some_and(was_written), || format!("at n{host} an event of {key} lacks its write"));
+            let may_be_collected = |known: &Acknowledged| known.is_doomed && Some(known.id) == *version && self.coverage.collected > 0;
+            self.checker.require(version.is_some_and(was_written) || clients.versions.iter().any(may_be_collected), || {
+                format!("at n{host} an event of {key} lacks its write")
+            });
             let is_in_order = latest.insert((timeline, key), version) < Some(version);
             self.checker.require(is_in_order, || format!("at n{host} the events of {key} are out of order"));
         }

@@ -18,6 +18,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use crate::client::{Bucket, KEYS};
+use crate::traps::tombstones::FORGETFUL;
 use crate::{ClientRequest, STRONG, World};
 
 fn edit(bucket: &Bucket, key: usize, action: Action) -> ClientRequest {
@@ -44,6 +45,9 @@ impl World {
     /// Runs the races of one seed.
     pub fn race_an_import(&mut self) {
         self.expect_derived_versions();
+        if self.rng.random() {
+            self.retain(FORGETFUL);
+        }
         self.founds(0);
         self.acquainted(3);
         self.run_for(Duration::from_secs(5));
