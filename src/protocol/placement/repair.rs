@@ -29,12 +29,16 @@ use crate::model::layout::holdings::Holdings;
 use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::layout::retention::KeepingChange;
 use crate::model::owner::OwnerId;
-use crate::placement::transfer::MAX_WANTS;
+use crate::placement::transfer::{MAX_WANTS, SMALL};
 use crate::store::{Missing, Store};
 use crate::wire::MAX_COUNTED;
 
 /// The least time between two repair rounds. A guess: they take at most a quarter of the core's time.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(25);
+/// A round of small payloads that leaves none due is followed by so much rest for each peer asked, and by at most
+/// [`LONGEST_REST`]. Steady uploads then share their calls, which cost far more than a further payload in one.
+const REST_FOR_PEER: Duration = Duration::from_millis(100);
+const LONGEST_REST: Duration = Duration::from_secs(2);
 /// At this repair round of a payload that lacks copies, a node without room for it makes the others look.
 const RELIEF_AT: u32 = 3;
 /// After so many repair rounds with [`Verdict::Alert`], a node makes the others look.
@@ -94,7 +98,12 @@ impl Placement {
                 Some(_) | None => self.finish_repair(cx, hash),
             }
         }
+        let are_small = payloads.iter().all(|payload| payload.size <= SMALL);
         self.begin_count(cx, None, payloads, Counting::All);
+        if are_small && self.repair_queue.deadline().is_none_or(|due| due > cx.now.instant) {
+            let peers = self.counts.get(&None).map_or(0, |count| u32::try_from(count.open.len()).unwrap_or(u32::MAX));
+            self.next_round = cx.now.instant + (REST_FOR_PEER * peers).clamp(REPAIR_INTERVAL, LONGEST_REST);
+        }
         Ok(())
     }
 

@@ -32,7 +32,7 @@ pub(super) struct ReplicaCount {
     pub(super) payloads: Vec<Missing>,
     counting: Counting,
     /// The peers whose answers are still to come.
-    open: BTreeSet<NodeId>,
+    pub(super) open: BTreeSet<NodeId>,
     /// A call has failed.
     pub(super) has_gaps: bool,
     /// What each peer that has answered keeps.
