@@ -85,6 +85,7 @@ pub(crate) struct RecordSync {
     /// The peers that have answered an exchange since the last report to a bootstrap node.
     exchanged: BTreeSet<NodeId>,
     next_exchange: Instant,
+    last_compared: Instant,
     /// If the disk has no room, records are not compared before this time.
     next_without_room: Instant,
 }

@@ -117,6 +117,11 @@ impl Tail {
         self.greatest_stamp
     }
 
+    /// When the last slot of outcomes was applied.
+    pub(crate) fn last_applied(&self) -> Option<Instant> {
+        self.slots.back().map(|slot| slot.applied)
+    }
+
     /// The limits in force.
     pub fn retention(&self) -> Retention {
         self.retention

@@ -6,6 +6,7 @@
 //! [`Node::merge_records`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::calls::{ClientCall, PeerCall};
 use crate::io::{Event, Misbehaviour, Outbox, Output};
@@ -25,6 +26,11 @@ use crate::sync::reconciliation::{BUSY, ReconciliationStep, records_of};
 use crate::sync::snapshot::Question;
 use crate::sync::{Context, Effect, RecordSync};
 use crate::wire::{Answer, Compared, Digest, RecordEntry, RecordsAnswer, RecordsRequest, Request, Rumors, Show, Taken};
+
+/// A log counts as moving for so long after a slot of ordered writes.
+const MOVING: Duration = Duration::from_millis(250);
+/// While it moves, this node reconciles only so often. That repairs the plain writes which rumors have missed.
+const LONGEST_SKIP: Duration = Duration::from_secs(5);
 
 /// How records came here, which decides whether they are pushed on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,7 +110,16 @@ impl<S: Store> Node<S> {
         } else {
             self.readiness.has_compared_ledger |= self.is_own(peer);
         }
-        self.with_sync(now, out, |sync, cx| sync.on_compared(cx, peer, target, &theirs));
+        if !self.leaves_to_log(now, &theirs) {
+            self.with_sync(now, out, |sync, cx| sync.on_compared(cx, peer, target, &theirs));
+        }
+    }
+
+    /// Whether to skip a reconciliation, because the records probably differ only in slots that are on their way.
+    fn leaves_to_log(&self, now: Now, theirs: &Compared) -> bool {
+        let is_at_other_slot = theirs.log.is_some_and(|head| Some(head.founding) == self.log.founding());
+        let is_moving = self.log.is_complete() && self.log.tail().last_applied().is_some_and(|at| now.instant.since(at) < MOVING);
+        is_at_other_slot && is_moving && self.has_records_of_voter() && now.instant.since(self.sync.last_compared()) < LONGEST_SKIP
     }
 
     /// A peer gives records and asks for others.

@@ -42,6 +42,11 @@ impl RecordSync {
         self.next_exchange
     }
 
+    /// When this node last compared a peer's root with its own.
+    pub(crate) fn last_compared(&self) -> Instant {
+        self.last_compared
+    }
+
     /// Makes an exchange due at once.
     pub(crate) fn hurry_exchange(&mut self, now: Instant) {
         self.next_exchange = now;
@@ -121,6 +126,7 @@ impl RecordSync {
 
     /// A peer has answered an exchange. Begins a reconciliation or a snapshot if its records differ.
     pub(crate) fn on_compared(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, target: Target, theirs: &Compared) {
+        self.last_compared = cx.now;
         let Some(root) = theirs.root.filter(|root| *root != cx.records.summary().root()) else {
             cx.counters.exchanges_equal += 1;
             cx.effects.push(Effect::Reconciled(peer));
