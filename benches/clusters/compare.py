@@ -85,6 +85,7 @@ def small_distant(turn):
         load = Load(cluster)
         load.run(Load.put, files("warm", 640, 4 * KIB))
         yield "50 ms, one client: ms", 1000 * load.run(Load.put, files("alone", 40, 4 * KIB), 1) / 40
+        yield "50 ms, 4 clients: a second", 160 / load.run(Load.put, files("few", 160, 4 * KIB), 4)
         yield "50 ms, 32 clients: a second", 1280 / load.run(Load.put, files("together", 1280, 4 * KIB))
 
 

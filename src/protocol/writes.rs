@@ -74,6 +74,8 @@ pub(crate) struct Writes {
     barriers: Barriers,
     collection: Collection,
     floor: NextFloor,
+    /// Since when and until when an open slot waits for more writes.
+    lingering: Option<(Instant, Instant)>,
     /// The voters whose last vote said that their disk is at its reserve.
     full_voters: BTreeSet<NodeId>,
 }
@@ -186,13 +188,23 @@ impl Writes {
     /// Begins with the pins that the disk has.
     pub(crate) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
         let (requester, queue, barriers, collection, floor) = Default::default();
-        Self { requester, pins: Pins::new(pins, me, now), queue, barriers, collection, floor, full_voters: BTreeSet::new() }
+        Self {
+            requester,
+            pins: Pins::new(pins, me, now),
+            queue,
+            barriers,
+            collection,
+            floor,
+            lingering: None,
+            full_voters: BTreeSet::new(),
+        }
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         [self.requester.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline(), self.collection.deadline()]
             .into_iter()
             .flatten()
+            .chain(self.lingering.map(|(_, until)| until))
             .min()
     }
 
@@ -211,12 +223,18 @@ impl Writes {
         }
         self.floor.advance(cx, &mut self.queue)?;
         self.queue.expire(cx);
+        self.lingering.take_if(|_| !cx.log.is_open() || !self.queue.has_work(cx.log.decided()));
         Ok(())
     }
 
     /// Judges the requests for the next slot, which must be open. `unmerged` are the decided slots whose versions the
     /// records do not have yet. Returns `None` if there is nothing to propose now.
     pub(crate) fn judge(&mut self, cx: &mut Context<'_, impl Store>, unmerged: &[&Outcomes]) -> Result<Option<Outcomes>, StoreError> {
+        let since = self.lingering.map_or(cx.now.instant, |(since, _)| since);
+        self.lingering = self.requester.awaits_pins(since, cx.now.instant).filter(|_| !cx.log.is_only_voter()).map(|until| (since, until));
+        if self.lingering.is_some() {
+            return Ok(None);
+        }
         let voters = cx.log.voters();
         self.full_voters.retain(|voter| voters.voters.contains(voter));
         let is_majority_full = voters.voters.len() > 1 && {

@@ -15,7 +15,7 @@ use gossip_cdn_protocol::{BlobId, Command};
 use gossip_cdn_sim::report::{summary, swarm};
 use gossip_cdn_sim::traps::{BRIEF, TRAPS, newcomer, outlast_the_tail, three_voters};
 use gossip_cdn_sim::world::{Again, Unsynced};
-use gossip_cdn_sim::{ClientRequest, Model, STRONG, Settings, World};
+use gossip_cdn_sim::{ClientRequest, Latency, Model, STRONG, Settings, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -352,4 +352,42 @@ fn one_wrong_clock_changes_no_date_and_no_retention() {
         world.swarm_clocks();
         assert_eq!(world.failure(), None, "seed {seed}");
     }
+}
+
+/// Three voters with 50 ms between them, which have measured how long their pins take.
+fn distant_network() -> World {
+    let mut world = World::modelled(1, Model { latency: Latency::Constant(25_000), fsync: 200, ..Model::default() });
+    three_voters(&mut world, Retention::default());
+    (0..12).for_each(|seed| _ = world.write_and_wait(0, STRONG[0].put(0, seed)));
+    world
+}
+
+#[test]
+fn a_slot_waits_a_moment_for_a_pin_that_is_nearly_back_from_a_distant_node() {
+    let mut world = distant_network();
+    for (gap, slots) in [(5, 1), (30, 2)] {
+        let before = world.coverage().slots;
+        world.write(0, STRONG[0].put(0, 100 + gap));
+        world.run_for(Duration::from_millis(gap));
+        world.write_and_wait(0, STRONG[0].put(1, 200 + gap)).unwrap().unwrap();
+        assert_eq!(world.coverage().slots - before, slots);
+    }
+}
+
+#[test]
+fn nodes_rarely_reconcile_the_versions_that_the_log_is_bringing() {
+    let mut world = distant_network();
+    // A learner hears of a slot only when the coordinator's disk has it, so its records always differ.
+    let learner = world.add();
+    world.give_up_vote(learner);
+    world.start(learner);
+    world.run_for(10 * SECOND);
+    world.slow_disk(0, 200);
+    let reconciliations = |world: &World| world.counters(learner).reconciliations;
+    let before = reconciliations(&world);
+    for seed in 100..600 {
+        world.write(0, STRONG[0].put(0, seed));
+        world.run_for(Duration::from_millis(40));
+    }
+    assert!((1..=5).contains(&(reconciliations(&world) - before)), "{} in 20 exchanges", reconciliations(&world) - before);
 }

@@ -29,6 +29,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The slowest transfer that a client waits for, in bytes a second. Nodes give up slower ones anyway.
 const SLOWEST: u64 = 64 << 10;
 
+/// A second node is distant if a pin takes longer than this.
+const DISTANT: Duration = Duration::from_millis(20);
+
 /// What became of the question to one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
@@ -66,6 +69,17 @@ pub(super) fn is_needless(cx: &Context<'_, impl Store>, size: u64) -> bool {
 }
 
 impl Requester {
+    /// Until when a slot that is open since then should wait for pins that a distant node is about to answer. Their
+    /// writes would otherwise wait for a whole further round trip. `None` if there are no such pins.
+    pub(in crate::writes) fn awaits_pins(&self, since: Instant, now: Instant) -> Option<Instant> {
+        let small = self.clients.values().filter(|client| client.stage == Stage::Pinning && !client.is_large());
+        small.flat_map(|client| &client.attempts).find_map(|(peer, attempt)| {
+            let Attempt::Asked(at) = *attempt else { return None };
+            let usual = Some(self.round_trips.of(*peer)).filter(|usual| (DISTANT..LATE).contains(usual))?;
+            Some(since + usual / 3).filter(|until| at + usual < *until && now < (at + usual * 4 / 3).min(*until))
+        })
+    }
+
     /// Makes the calls that are due.
     pub(super) fn ask_second_nodes(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let Some(log) = cx.log_id() else { return self.to_ask.clear() };
