@@ -20,10 +20,10 @@ const COPYING: Duration = Duration::from_hours(6);
 /// Arguments of `salvage`.
 #[derive(Debug, Args)]
 pub struct SalvageArgs {
-    /// Ids or links of lost files, as shown by `gossip-cdn ls --lost` [default: all lost files]
+    /// Ids or links of lost files, as shown by `gossip-cdn ls --lost`, or ids of dropped objects [default: all]
     #[arg(value_name = "ID|LINK")]
     files: Vec<BlobName>,
-    /// Replace the files. Without this flag, the command only lists the older versions
+    /// Write the files again. Without this flag, the command only lists them
     #[arg(long)]
     yes: bool,
     /// Instead of lost files, take the objects that this node has dropped because they were deleted while it was away
@@ -76,6 +76,10 @@ pub(crate) async fn run(screen: &Screen, SalvageArgs { files, yes, dropped, conn
     }
     if files.is_empty() && dropped {
         let mut ids: Vec<BlobId> = client.json("/-/dropped").await?;
+        if ids.is_empty() {
+            screen.note("this node keeps no dropped objects; run this command at the node that was away");
+            return Ok(salvage.tally);
+        }
         while let Some(&last) = ids.last() {
             for id in ids {
                 salvage.file(&id.to_string(), "").await?;

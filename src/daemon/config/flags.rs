@@ -243,7 +243,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RELAY_RATE", help_heading = "Network")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) relay_rate: Option<Size>,
-    /// How long the network remembers a key that was deleted from a strong bucket; nodes may be away for longer [default: 1h]
+    /// How long a key that was deleted from a strong bucket takes space; nodes may be away for longer [default: 1h]
     #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_KEEP_TOMBSTONES", help_heading = "Storage")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) keep_tombstones: Option<Span>,

@@ -155,7 +155,6 @@ impl<S: Store> Node<S> {
             recovery.uncopied.pop();
             return;
         }
-
         let slot = if is_planted(Bug::SlotAtEnd) { slot.max(self.log.decided()) } else { slot };
         self.counters.catch_ups += 1;
         self.repair.saving = Some(slot);

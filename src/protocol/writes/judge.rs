@@ -354,7 +354,7 @@ impl Judge {
     }
 
     fn new_version(&self, cx: &mut Context<'_, impl Store>, content: Content, before: &Record) -> Result<Version, Rejection> {
-        // The stamp exceeds all floors, but the clock names no further log, so that the next tombstone can be collected.
+        // The stamp exceeds all floors, but the clock names no further log, so a tombstone stays collectable.
         let collected = VectorClock::from_iter([(self.log, self.floors.clock().greatest())]);
         let version = new_version(cx.clock, cx.now, cx.time, content, before, &collected, self.log)?;
         // Other nodes would refuse every call that carries this slot.

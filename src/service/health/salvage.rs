@@ -76,14 +76,27 @@ impl Service {
         let found =
             dropped.as_ref().and_then(|dropped| Some((dropped, dropped.content.payload()?, dropped.content.place()?, blob.owner()?)));
         let Some((dropped, payload, (bucket, key), owner)) = found else {
-            return Err(Error::NotFound("not-dropped", "This node has not dropped that object within the last day.".to_owned()));
+            return Err(Error::NotFound(
+                "not-dropped",
+                "This node keeps no such object: it has not dropped it within the last day, or it was salvaged.".to_owned(),
+            ));
         };
         let settings = BucketSettings::of(&self.store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default());
         if settings.is_none_or(|settings| settings.created > Some(dropped.stamp.wall())) {
-            return Err(Error::Conflict("bucket-removed", format!("The bucket of {bucket}/{key} was removed.")));
+            return Err(Error::Conflict(
+                "bucket-removed",
+                format!("The bucket of {bucket}/{key} was removed, and its objects cannot be salvaged."),
+            ));
         }
-        if dropped.content.is_archived() && self.store.dropped(BlobId::of_key(owner, bucket, key))?.is_some() {
-            return Err(Error::Conflict("not-current", format!("A later version of {bucket}/{key} was dropped too; salvage that one.")));
+        let current = BlobId::of_key(owner, bucket, key);
+        if self.find_live(current)?.is_some() {
+            return Err(Error::Conflict("key-exists", format!("{bucket}/{key} exists; move it away to salvage this version.")));
+        }
+        if current != blob && self.store.dropped(current)?.is_some() {
+            return Err(Error::Conflict(
+                "not-current",
+                format!("A later version of {bucket}/{key} was dropped too; salvage {current} first."),
+            ));
         }
         Ok(Survivor { version: dropped.id(), payload: payload.as_new_version(), holder: None, blob, lost: None })
     }

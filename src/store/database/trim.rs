@@ -125,7 +125,7 @@ impl StorageBackend for Marking {
     }
 }
 
-/// Trims the database of a store whenever small payloads and tombstones have freed enough of it. A store has at most one.
+/// Trims the database whenever small payloads and tombstones have freed enough of it. A store has at most one.
 pub struct Trimmer {
     store: Store,
 }

@@ -146,8 +146,8 @@ impl Store {
         })
     }
 
-    /// Does the check that the opening has left out, if it has. A fault degrades the store, and the reopening repairs it.
-    /// Blocks.
+    /// Does the check that the opening has left out, if it has. A fault degrades the store, and the reopening repairs
+    /// it. Blocks.
     pub(crate) fn verify_records(&self) -> Result<(), StoreError> {
         if self.shared.is_verified.load(Ordering::Relaxed) {
             return Ok(());

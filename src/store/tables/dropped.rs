@@ -26,7 +26,7 @@ impl Store {
         reading(|| Ok(self.shared.view()?.get(tables::DROPPED, &key)?.and_then(|row| retained::version_of(row.value().1))))
     }
 
-    /// At most `limit` GUIDs of dropped objects, each with the time of its dropping. The next page begins `after` the last.
+    /// At most `limit` GUIDs of dropped objects, each with its time. The next page begins `after` the last one.
     pub fn dropped_page(&self, after: Option<BlobId>, limit: usize) -> Result<Vec<(BlobId, WallTime)>, StoreError> {
         let after = after.map(|blob| tables::key_bytes(self.key(blob)));
         reading(|| {

@@ -21,6 +21,9 @@ impl Batch<'_> {
         if let Some(floors) = &persist.floors {
             self.note(tables::FLOORS, &tables::to_json(&[], floors)?);
         }
+        if persist.dropped_at.is_some() {
+            tracing::info!(records = persist.records.len(), "dropping records that were deleted while this node was away");
+        }
         if !persist.log.iter().any(|change| matches!(change, LogChange::CaughtUp(_))) {
             return Ok(());
         }
