@@ -140,6 +140,10 @@ impl World {
 
     /// Does what `doctor` advises, but only where the nodes cannot go on by themselves.
     pub(super) fn operate(&mut self) {
+        // Where a guest may vote, a node whose clock is an hour behind cannot replace the versions of an earlier log.
+        if self.hosts.iter().any(|host| host.owner() != OwnerId::FOUNDER) {
+            self.hosts.iter_mut().for_each(|host| host.skew = host.skew.max(self.leaped));
+        }
         let running = || self.honest().filter_map(|host| Some((host, host.core.as_ref()?.log())));
         let present: BTreeSet<Founding> = running().filter_map(|(_, log)| log.founding()).collect();
         let is_usable = |founding: &Founding| {
