@@ -58,6 +58,16 @@ fn hidden_nodes_take_two_relays_and_survive_the_loss_of_one() {
 }
 
 #[test]
+fn a_relay_with_a_new_key_still_calls_its_hidden_nodes() {
+    let mut world = network(3, 1..3, World::close);
+    world.crash(0, Unsynced::KeepAll);
+    world.rotate(0);
+    world.start(0);
+    world.run_for(seconds(40));
+    assert_works(&mut world, 0..3);
+}
+
+#[test]
 fn one_reachable_member_is_enough_even_if_it_is_a_guest() {
     let mut world = network(3, 0..2, |world| {
         world.close();

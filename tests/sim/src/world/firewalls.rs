@@ -89,7 +89,8 @@ impl World {
                 let is_member = host.core.as_ref().is_some_and(|core| core.account_of(self.hosts[end].key_id).is_some());
                 is_member && self.firewalls.accepts(end, host.number) && !self.network.is_cut(end, host.number)
             };
-            Some(host.key_id) == relay.key && serves(from) && serves(to)
+            // A relay takes a standby connection for its own calls, without asking itself for admission.
+            Some(host.key_id) == relay.key && (from == host.number || serves(from)) && serves(to)
         })
     }
 
