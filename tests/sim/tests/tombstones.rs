@@ -21,7 +21,7 @@ fn network() -> World {
 }
 
 fn write(world: &mut World, wish: ClientRequest) -> Written {
-    world.write_and_wait(0, wish).unwrap().unwrap()
+    world.write_and_wait(0, wish).expect("the host answers").expect("the write is accepted")
 }
 
 fn configure(world: &mut World, config: BucketConfig) {
