@@ -20,7 +20,8 @@ pub(super) struct Collection {
     chosen: BTreeMap<NodeId, Stamp>,
     /// The same with the floors that an only voter has decided, and that a crash may still undo.
     decided: BTreeMap<NodeId, Stamp>,
-    has_given_up: bool,
+    /// The greatest stamp that a node doubts because it has given up its catch-up.
+    doubted: Stamp,
 }
 
 impl Collection {
@@ -49,7 +50,7 @@ impl Checker {
 
     /// A node asks its disk to keep these floors.
     pub(crate) fn on_floors(&mut self, host: usize, floors: &Floors) {
-        self.collection.has_given_up |= floors.doubted > Stamp::default();
+        self.collection.doubted = self.collection.doubted.max(floors.doubted);
         let are_real = floors.stamps.iter().all(|(log, stamp)| self.collection.decided.get(log) >= Some(stamp));
         self.require(are_real, || format!("n{host} has a floor that no log has decided"));
     }
@@ -70,19 +71,19 @@ impl Checker {
 
     /// Whether a record is what remains after that version was deleted and its tombstone collected.
     pub(super) fn is_collected_from(&self, blob: BlobId, record: &Record, version: &Version) -> bool {
-        let has_older = record.versions().iter().any(|held| !held.content.is_tombstone() && version.dominates(held));
-        self.is_collected(blob, version.id()) && (!has_older || self.collection.has_given_up)
+        let mut older = record.versions().iter().filter(|held| !held.content.is_tombstone() && version.dominates(held));
+        self.is_collected(blob, version.id()) && older.all(|held| held.stamp <= self.collection.doubted)
     }
 
     /// Whether rule 3 allows a node with these floors to have a version that was deleted.
     pub(super) fn may_return(&self, blob: BlobId, version: &Version, floors: &Floors) -> bool {
-        let is_excused = self.collection.has_given_up || version.content.is_tombstone() || self.is_doubted(version.writer);
+        let is_excused = version.stamp <= self.collection.doubted || version.content.is_tombstone() || self.is_doubted(version.writer);
         let graves = Vec::from_iter(self.graves(blob, version.id()));
         !graves.is_empty() && (is_excused || !graves.iter().any(|tombstone| floors.are_above(tombstone)))
     }
 
     /// Whether a node may show an older version although this one is the log's last.
     pub(super) fn may_be_undone(&self, last: &Version) -> bool {
-        self.collection.has_given_up && self.collection.has_collected(last)
+        self.collection.doubted > Stamp::default() && self.collection.has_collected(last)
     }
 }
