@@ -21,6 +21,7 @@ use gossip_cdn_protocol::io::{Inquirer, Reply, Standing};
 use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig, SettingsChange};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store};
 use rand::RngExt;
@@ -108,6 +109,20 @@ impl World {
         self.placed.least = self.placed.least.into_iter().chain(copies.number()).min();
         let change = SettingsChange { copies: Some(copies), away: Some(away), code: Some(None) };
         self.ask(host, Command::Layout(LayoutChange::Settings(change)));
+    }
+
+    /// An operator saves the settings again if only guests have the latest ones, because no node takes them from a guest.
+    pub(super) fn repeat_lost_settings(&mut self) {
+        let latest = |of_founder: bool| {
+            let hosts = self.honest().filter(|host| (host.owner() == OwnerId::FOUNDER) == of_founder);
+            hosts.filter_map(|host| Some((host.core.as_ref()?.placement().settings, host.number))).max()
+        };
+        if let Some(((ours, host), (theirs, _))) = latest(true).zip(latest(false))
+            && theirs > ours
+        {
+            let change = SettingsChange { copies: Some(theirs.copies), away: Some(theirs.away), code: None };
+            self.ask(host, Command::Layout(LayoutChange::Settings(change)));
+        }
     }
 
     /// An operator begins or ends the draining of a host.

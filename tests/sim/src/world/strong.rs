@@ -197,6 +197,7 @@ impl World {
             }
         }
         self.checker.require(waiting.is_empty(), || last);
+        self.repeat_lost_settings();
     }
 
     fn serve_once(&mut self, host: usize) -> Result<(), String> {
