@@ -24,7 +24,7 @@ use std::sync::Arc;
 use checked::{Checked, sums_path};
 use health::{Degraded, Health};
 use overlay::Overlay;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use redb::{Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 use trim::Marks;
 
@@ -35,6 +35,8 @@ pub(super) struct Database {
     /// `None` while the database is being opened, or if it cannot be opened.
     database: RwLock<Option<redb::Database>>,
     cache_bytes: usize,
+    /// Held during a checkpoint, while the last commit may not be in the file yet.
+    pub(super) checkpoint: Mutex<()>,
     pub(super) health: Arc<Health>,
     pub(super) marks: Marks,
     faults: Faults,
@@ -43,7 +45,12 @@ pub(super) struct Database {
 impl Database {
     /// No database is open yet.
     pub(super) fn new(cache_bytes: usize, health: Arc<Health>, faults: Faults) -> Self {
-        Self { database: RwLock::default(), cache_bytes, health, marks: Marks::default(), faults }
+        Self { database: RwLock::default(), cache_bytes, checkpoint: Mutex::default(), health, marks: Marks::default(), faults }
+    }
+
+    /// How many bytes of pages a commit can change, so that they stay in the cache until it ends.
+    pub(super) fn largest_commit(&self) -> usize {
+        (self.cache_bytes / 4).max(1 << 20)
     }
 
     /// Begins to read the last commit.

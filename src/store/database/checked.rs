@@ -25,7 +25,7 @@ use crc_fast::crc64_nvme;
 use redb::StorageBackend;
 
 /// Bytes of a block: the smallest page of the database.
-pub(super) const BLOCK: usize = 4096;
+pub(crate) const BLOCK: usize = 4096;
 /// Bytes of redb's header, which is all that it uses of the first block.
 const HEADER: usize = 320;
 /// Bytes of a checksum.

@@ -210,6 +210,7 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
     let Shared { database, folder, .. } = shared;
     // The reader keeps later commits from reusing the pages of the tables. It does not protect the header and redb's
     // own bookkeeping, but those were written since the trim began, so they are copied before the next commit.
+    let no_checkpoint = database.checkpoint.lock();
     let no_commit = database.begin_write()?;
     let _reader = database.begin_read()?;
     let overlay = Overlay::of(File::open(folder.database())?)?;
@@ -221,6 +222,7 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
         overlay.write(run.start, &bytes)?;
     }
     no_commit.abort()?;
+    drop(no_checkpoint);
     let mut commit = Builder::new().set_cache_size(1 << 20).create_with_backend(Marking { overlay, marks: database.marks.clone() })?;
     if commit.check_integrity()? { Ok(length) } else { Err(Error::Corrupted("the database fails its integrity check".to_owned())) }
 }

@@ -36,10 +36,15 @@ pub(crate) fn kept(view: &View, hasher: &SketchHasher) -> Result<Option<Summary>
     Ok(Some(summary))
 }
 
+/// Removes the summary at the beginning of a checkpoint.
+pub(crate) fn remove(checkpoint: &WriteTransaction) -> Result<(), Error> {
+    checkpoint.open_table(tables::SUMMARY.definition)?.remove(0)?;
+    Ok(())
+}
+
 /// Writes the summary of a view into the checkpoint that has all its rows.
 pub(crate) fn keep(view: &View, hasher: &SketchHasher, checkpoint: &WriteTransaction) -> Result<(), Error> {
     if checkpoint.open_table(tables::RECORDS.definition)?.len()? < FEWEST_RECORDS {
-        checkpoint.open_table(tables::SUMMARY.definition)?.remove(0)?;
         return Ok(());
     }
     let summary = kept(view, hasher)?.map_or_else(|| count(view, hasher), Ok)?;

@@ -100,7 +100,7 @@ impl Memtable {
     }
 
     /// The newest rows of each table that has any, with the number of the table.
-    fn tables(&self) -> impl Iterator<Item = (u8, impl Iterator<Item = Row>)> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (u8, impl Iterator<Item = Row>)> {
         (0..).zip(&self.tables).filter(|(_, rows)| !rows.is_empty()).map(|(number, rows)| (number, newest(rows.iter(), u64::MAX)))
     }
 }

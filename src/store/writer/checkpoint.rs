@@ -1,18 +1,26 @@
-//! Checkpoints: a background thread copies recent commits from memory (a frozen memtable) into the database tables, in
-//! one transaction. The space of these commits in the journal (the write-ahead log) can then be reused.
+//! Checkpoints: a background thread copies recent commits from memory (a frozen memtable) into the database tables.
+//! The space of these commits in the journal (the write-ahead log) can then be reused.
 //!
 //! 1. When a checkpoint ends, every commit that was in the journal when it began is durable in the tables. Reads
 //!    continue throughout.
 //! 2. Only one checkpoint runs at a time. Meanwhile the writer thread appends to the journal, but does not write to the
 //!    tables.
 //! 3. The writer does not exit before the checkpoint thread has finished.
+//! 4. A crash leaves the tables with all rows of a checkpoint or with none. Readers cannot tell how far it has come,
+//!    because the frozen memtable hides its rows in the tables.
+//!
+//! redb writes the pages of a commit twice if they exceed half of its cache. So a checkpoint consists of several small
+//! commits, of which only the last one is durable.
 
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{Builder, JoinHandle};
 
-use redb::Error;
+use redb::{Durability, Error};
 
+use crate::database::checked::BLOCK;
+use crate::tables::summary;
 use crate::view::Memtables;
 use crate::view::memtable::Memtable;
 use crate::{Shared, tables, unless_damaged};
@@ -45,7 +53,7 @@ impl Checkpoint {
         let progress = Checkpointed { until, bytes, owed };
         shared.is_checkpointing.store(true, Ordering::Relaxed);
         let checkpoint = move || {
-            let result = unless_damaged(|| put(&shared, &rows, until));
+            let result = unless_damaged(|| put(&shared, &rows, until, shared.database.largest_commit()));
             shared.is_checkpointing.store(false, Ordering::Release);
             // Rows that arrived meanwhile may be due now.
             shared.queue.wake();
@@ -73,17 +81,82 @@ fn join(thread: JoinHandle<Result<(), Error>>) -> Result<(), Error> {
 }
 
 /// Writes a frozen memtable to the tables, which then have all journal records before `until`.
-pub(crate) fn put(shared: &Shared, rows: &Arc<Memtable>, until: u64) -> Result<(), Error> {
-    let mut transaction = shared.database.begin_write()?;
+///
+/// A commit changes about `commit_bytes` of pages at most. Rows that the journal lacks need a single commit.
+pub(crate) fn put(shared: &Shared, rows: &Arc<Memtable>, until: u64, commit_bytes: usize) -> Result<(), Error> {
+    let database = &shared.database;
+    let _unfinished = database.checkpoint.lock();
+    let mut transaction = database.begin_write()?;
+    let view = Memtables::of(Arc::clone(rows), u64::MAX).view(|| database.begin_read())?;
+    summary::remove(&transaction)?;
+    let mut room = commit_bytes;
+    for (table, rows) in rows.tables() {
+        let mut rows = rows.peekable();
+        while rows.peek().is_some() {
+            if room == 0 {
+                transaction.set_durability(Durability::None)?;
+                transaction.commit()?;
+                (transaction, room) = (database.begin_write()?, commit_bytes);
+            }
+            let mut part = iter::from_fn(|| rows.next_if(|_| room > 0).inspect(|row| room = room.saturating_sub(changed_bytes(row))));
+            tables::put(table, &transaction, &mut part)?;
+        }
+    }
+    summary::keep(&view, shared.hasher.sketch(), &transaction)?;
+    drop(view);
     // Without quick repair, redb reads the whole file at a start after a crash, payloads included.
     transaction.set_quick_repair(true);
-    rows.put_into(&transaction)?;
-    let view = Memtables::of(Arc::clone(rows), u64::MAX).view(|| shared.database.begin_read())?;
-    tables::summary::keep(&view, shared.hasher.sketch(), &transaction)?;
-    drop(view);
     tables::note_journaled(&transaction, until)?;
     transaction.commit()?;
     shared.commits.fetch_add(1, Ordering::Relaxed);
     shared.recent.drop_frozen();
     Ok(())
+}
+
+/// About the most bytes of pages that a row changes: a leaf and its parent, besides those for its value.
+fn changed_bytes((_, value): &tables::Row) -> usize {
+    2 * BLOCK + value.as_ref().map_or(0, |value| value.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::{Content, Record};
+
+    use super::*;
+    use crate::Options;
+    use crate::fixture::{Fixture, blob, options, write};
+
+    /// How often a store with a small cache writes to its files, to change a row in each of 2,000 pages.
+    fn writes(commit_bytes: impl Fn(&Shared) -> usize) -> u64 {
+        let fixture = Fixture::with(tempfile::tempdir().unwrap(), Options { cache_bytes: 4 << 20, ..options() }).unwrap();
+        let (shared, rows) = (&fixture.store.shared, Arc::<Memtable>::default());
+        for number in 0..2000_u32 {
+            rows.set(tables::META.number, format!("{number:04}").into(), 0, Some(vec![0; 3000].into()));
+        }
+        let before = shared.folder.faults.count();
+        put(shared, &rows, 0, commit_bytes(shared)).unwrap();
+        shared.folder.faults.count() - before
+    }
+
+    #[test]
+    fn a_checkpoint_that_exceeds_the_cache_writes_its_pages_once() {
+        let (in_parts, at_once) = (writes(|shared| shared.database.largest_commit()), writes(|_| usize::MAX));
+        assert!(in_parts < 2500 && at_once > 3500, "{in_parts} writes in parts, and {at_once} at once");
+    }
+
+    #[tokio::test]
+    async fn a_failed_checkpoint_loses_no_record() {
+        let record = write(&Record::default(), 1, 5, Content::Tombstone);
+        let records = Vec::from_iter((0..4000).map(|number| (blob(number), &record)));
+        for failing in [1, 30, 120] {
+            let fixture = Fixture::with(tempfile::tempdir().unwrap(), Options { cache_bytes: 256 << 10, ..options() }).unwrap();
+            fixture.persist(&records).await;
+            let shared = &fixture.store.shared;
+            shared.folder.faults.plan(|plan| plan.failing = Some((plan.count + failing, 1)));
+            assert!(put(shared, &shared.recent.freeze(u64::MAX), u64::MAX, 1 << 20).is_err());
+            fixture.store.reopen().await.unwrap();
+            let count = shared.view().unwrap().range(tables::RECORDS, ..).unwrap().count();
+            assert_eq!((count, fixture.store.damage().indexes), (records.len(), 0));
+        }
+    }
 }

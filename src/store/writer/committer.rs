@@ -245,7 +245,7 @@ impl Committer {
     pub(crate) fn checkpoint_all(&mut self) -> Result<(), Error> {
         self.await_checkpoint()?;
         let until = self.journal.sequence();
-        checkpoint::put(&self.shared, &self.shared.recent.freeze(until), until)?;
+        checkpoint::put(&self.shared, &self.shared.recent.freeze(until), until, usize::MAX)?;
         self.journal.restart();
         self.shared.journal_backlog.store(0, Ordering::Relaxed);
         self.shared.owed.store(0, Ordering::Relaxed);
