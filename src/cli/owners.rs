@@ -185,7 +185,7 @@ fn consequences(nodes: &[&MemberResponse], keys: Option<&AccessKeysResponse>) ->
         text += "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
     }
     if nodes.iter().any(|node| node.has_owner_key) {
-        text += "The machine has the network secret, with which a thief can add nodes. Replace it too: see docs/running.md.\n";
+        text += "The machine has the network secret, with which a thief can add nodes. Replace it too: see docs/failures.md.\n";
     }
     text.trim_end().to_owned()
 }

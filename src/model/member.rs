@@ -14,7 +14,7 @@ use crate::ids::{NodeId, PublicKey};
 use crate::owner::{FOUNDER, OwnerId};
 
 /// What an operator should do about a member whose protocol version does not work with that of the others.
-pub const UPGRADE_ADVICE: &str = "upgrade all nodes one release at a time: see \"Upgrading\" in docs/operating.md";
+pub const UPGRADE_ADVICE: &str = "upgrade all nodes one release at a time: see docs/upgrading.md";
 
 /// Longest address, in bytes.
 pub const MAX_ADDRESS: usize = 256;

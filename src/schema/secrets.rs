@@ -29,7 +29,7 @@ pub const SECRETS: [NodeSecret; 9] = [
     NodeSecret {
         name: "the network secret, unless the node was invited",
         files: STORE,
-        remedy: Some("replace it as \"If a machine is stolen\" in docs/running.md describes, or the thief can add nodes"),
+        remedy: Some("replace it as \"If a machine is stolen\" in docs/failures.md describes, or the thief can add nodes"),
     },
     NodeSecret { name: "the tokens and secrets of webhooks", files: STORE, remedy: Some("set new ones with `gossip-cdn apply`") },
     NodeSecret { name: "the root key", files: &["link-aliases"], remedy: Some("set a new one on all nodes") },

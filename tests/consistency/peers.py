@@ -245,7 +245,7 @@ def assert_locked_out(thief, nodes, keys, client):
 
 @case(3)
 def theft(cluster, network, names):
-    """All steps of "If a machine is stolen" in docs/running.md. The machine is gone, and another one replaces it."""
+    """All steps of "If a machine is stolen" in docs/failures.md. The machine is gone, and another one replaces it."""
     nodes, stolen, site = cluster.nodes, cluster.nodes[2], "www.example.test"
     thief, spare = (Member(number, host, stolen.binary, cluster.folder) for number, host in enumerate(network.add_hosts(2), 3))
     names[site] = nodes[0].host.address

@@ -1,6 +1,6 @@
 """Usage: network.py OLD NEW
 
-Upgrades three nodes one by one under load, as docs/operating.md describes. The first is also rolled back, unless its
+Upgrades three nodes one by one under load, as docs/upgrading.md describes. The first is also rolled back, unless its
 folder was converted, and a fourth node joins with the new binary and an invitation from the old one.
 
 After each step, every node must acknowledge every kind of write, and show every write that any node has acknowledged

@@ -22,7 +22,7 @@ pub(super) fn history(status: &StatusResponse, members: &Members, misses_majorit
     let forks: Vec<String> = history.forks.iter().map(fork).collect();
     if !forks.is_empty() {
         let remedy = "a node violated the protocol, or a voter's folder was put back without `gossip-cdn restore`. Do not rely on \
-            the order of messages and writes from that log position on; see \"When the history has forked\" in docs/running.md";
+            the order of messages and writes from that log position on; see \"When the history has forked\" in docs/failures.md";
         return Finding::fault(CHECK, format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
     }
     if history.superseded {

@@ -49,7 +49,7 @@ fn second_network(standing: &Standing, known: &Members) -> Option<Finding> {
     let detail = format!("this node has created a new network, but members of another network expect one of theirs here: {callers}");
     let remedy = "if they are yours, this node has lost its data folder. If its disk is only unmounted, mount it and restart the node. \
                   Otherwise stop the node, move the new data folder aside, and start it with the network secret and --peers: \
-                  see \"If a node without peers loses its disk\" in docs/running.md";
+                  see \"If a node without peers loses its disk\" in docs/failures.md";
     Some(Finding::fault(CHECK, detail, remedy))
 }
 
@@ -58,7 +58,7 @@ fn foreign_callers(standing: &Standing, known: &Members) -> Option<Finding> {
     let callers = list(&standing.foreign_callers).filter(|_| is_alone(known))?;
     let detail = format!("nodes that claim to belong to another network have called this one: {callers}");
     let remedy = "nothing needs to be done if this node has all its files. If older files are missing, see \"If a node without peers \
-                  loses its disk\" in docs/running.md";
+                  loses its disk\" in docs/failures.md";
     Some(Finding::warning(CHECK, detail, remedy))
 }
 
@@ -152,7 +152,7 @@ fn exposed_secret(known: &Members) -> Option<Finding> {
     let knows_it = |member: &&MemberResponse| member.state == Expelled && member.has_owner_key && !member.outdated && known.is_own(member);
     let nodes = list(&Vec::from_iter(known.members.iter().filter(knows_it).map(|member| member.id.clone())))?;
     let detail = format!("the machines of these expelled nodes have the network secret, and can add nodes: {nodes}");
-    Some(Finding::warning("secret", detail, "replace the secret: see \"If a machine is stolen\" in docs/running.md"))
+    Some(Finding::warning("secret", detail, "replace the secret: see \"If a machine is stolen\" in docs/failures.md"))
 }
 
 /// A change of the secret protects nothing until the old one is removed.

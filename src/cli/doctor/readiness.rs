@@ -29,7 +29,7 @@ pub(super) async fn check(client: &Client) -> Finding {
     };
     match state {
         U::WaitingForPeers => Finding::fault(CHECK, detail, "start the other nodes, and give all the same secret and the same --peers"),
-        U::SecondNetwork => Finding::fault(CHECK, detail, "see \"If a node without peers loses its disk\" in docs/running.md"),
+        U::SecondNetwork => Finding::fault(CHECK, detail, "see \"If a node without peers loses its disk\" in docs/failures.md"),
         U::CatchingUp | U::TakingOver => Finding::warning(CHECK, detail, "wait: the node becomes ready by itself"),
         U::Draining => Finding::warning(CHECK, detail, "stop the node when `gossip-cdn member drain` says that it can be shut down"),
         U::Stopping => Finding::fault(CHECK, detail, "wait until the node has stopped, and start it again"),
@@ -45,7 +45,7 @@ pub(super) async fn check(client: &Client) -> Finding {
         U::DiskHangs | U::StoreFailed => {
             let remedy = format!(
                 "{CHECK_DISK}, full or read-only. The node recovers by itself when the disk works again; otherwise see \"If a machine is \
-                 broken\" in docs/running.md"
+                 broken\" in docs/failures.md"
             );
             Finding::fault(CHECK, detail, remedy)
         }
