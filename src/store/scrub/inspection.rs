@@ -132,7 +132,10 @@ impl Store {
     /// Checks all records, and the indexes against them. Blocks.
     pub(crate) fn check_rows(&self) -> Result<RowCheck, StoreError> {
         reading(|| {
+            // Within a checkpoint there is no summary to check.
+            let no_checkpoint = self.shared.database.checkpoint.lock();
             let view = self.shared.view()?;
+            drop(no_checkpoint);
             let mut checked = rows::Checked::new(&self.shared.hasher);
             for partition in 0..=u8::MAX {
                 // A node that stops waits for this thread.

@@ -6,8 +6,8 @@
 //! 2. Only one checkpoint runs at a time. Meanwhile the writer thread appends to the journal, but does not write to the
 //!    tables.
 //! 3. The writer does not exit before the checkpoint thread has finished.
-//! 4. A crash leaves the tables with all rows of a checkpoint or with none. Readers cannot tell how far it has come,
-//!    because the frozen memtable hides its rows in the tables.
+//! 4. Tables with only a part of a checkpoint have no summary, and do not count its rows as journaled. So readers take
+//!    all these rows from the frozen memtable, and an opening takes them from the journal.
 //!
 //! redb writes the pages of a commit twice if they exceed half of its cache. So a checkpoint consists of several small
 //! commits, of which only the last one is durable.
