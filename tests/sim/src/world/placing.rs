@@ -120,6 +120,9 @@ impl World {
         if let Some(((ours, host), (theirs, _))) = latest(true).zip(latest(false))
             && theirs > ours
         {
+            // The later change wins, so the operator first sets a clock that is still before the lost one.
+            let lag = (theirs.serial + 1).saturating_sub(self.hosts[host].now(self.now).wall.0);
+            self.hosts[host].skew += lag.cast_signed();
             let change = SettingsChange { copies: Some(theirs.copies), away: Some(theirs.away), code: None };
             self.ask(host, Command::Layout(LayoutChange::Settings(change)));
         }
