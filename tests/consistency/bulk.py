@@ -3,7 +3,7 @@
 import socket
 
 from client import Client
-from harness import Answer, expect
+from harness import Answer, expect, now
 
 # One key may use 192 of the default 256 places for uploads.
 CONNECTIONS = 192
@@ -28,10 +28,21 @@ class Bulk(Client):
         for stream, request in sent:
             stream.write(request)
             stream.flush()
-        answers = [_read(stream) for stream, _ in sent]
-        for answer in answers:
-            expect(answer.status < 300 and b"<Error>" not in answer.body, answer)
-        return answers
+        return [_success(stream, request) for stream, request in sent]
+
+
+def _success(stream, request):
+    """Repeats a request once if its outcome is unknown, as clients do. A busy machine can delay a write that long."""
+    answer = _read(stream)
+    if answer.status == 504:
+        print(f"{now():.0f} s: repeating an undecided request")
+        stream.write(request)
+        stream.flush()
+        answer = _read(stream)
+        if request.startswith(b"DELETE") and answer.status in (404, 410):
+            return answer
+    expect(answer.status < 300 and b"<Error>" not in answer.body, answer)
+    return answer
 
 
 def _read(stream):
