@@ -4,6 +4,10 @@ use std::borrow::Cow;
 
 use gossip_cdn_model::{ContentHash, Payload};
 
+/// The header with which GetObjectAcl names the object's own ACL: `private`, `public-read`, or `none` if it follows its
+/// bucket. The grants in the body do not show that difference.
+pub const OWN_ACL: &str = "x-amz-gossip-acl";
+
 /// The header of a successful upload whose bytes are known to be on only one disk.
 pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");
 

@@ -5,6 +5,7 @@
 use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
 use gossip_cdn_protocol::model::object::Acl;
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_service::auth::{Denial, Resource, is_public};
 use gossip_cdn_service::buckets::BucketConfig;
 use s3s::{S3Response, dto};
@@ -88,6 +89,12 @@ pub(crate) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -
 pub(crate) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let grants = call.grants(is_public(&call.bucket(&input.bucket).await?.config, &object));
+    let own = match object.acl {
+        Some(Acl::Private) => "private",
+        Some(Acl::PublicRead) => "public-read",
+        None => "none",
+    };
+    call.set_header(OWN_ACL, own);
     Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner: Some(call.owner()), request_charged: None }))
 }
 
