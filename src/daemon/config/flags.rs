@@ -27,19 +27,19 @@ use super::{ConfigError, LanSetting};
 pub struct NodeArgs {
     /// TOML file with any of these settings; keys are the flag names, with _ instead of -
     #[serde(skip)]
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG", help_heading = "General")]
+    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG", help_heading = "Common")]
     pub(super) config: Option<PathBuf>,
     /// Name of this node in `gossip-cdn member ls`, the console and the metrics. An empty node replaces a dead member
     /// that was given the same name [default: the machine's host name]
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_NAME", help_heading = "General")]
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_NAME", help_heading = "Common")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) name: Option<String>,
     /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701, or 0.0.0.0:7701 in a closed
     /// network that has a member on another machine]
-    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen, help_heading = "General")]
+    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen, help_heading = "Common")]
     pub(super) listen: Option<SocketAddr>,
     /// Data folder; created if it is missing [default: ./gossip-cdn-data/node-<port>]
-    #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA", help_heading = "General")]
+    #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA", help_heading = "Common")]
     pub(super) data: Option<PathBuf>,
     /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700, or none on a
     /// locked node]
@@ -50,7 +50,7 @@ pub struct NodeArgs {
     pub(super) closed: bool,
     /// Nodes of a private network, the same list on each: names or addresses, with ports if these differ from this
     /// node's. Empty nodes create the network when all of them have answered. See "Network secret" below
-    #[arg(long, value_name = "HOST[:PORT]", env = "GOSSIP_CDN_PEERS", value_delimiter = ',', help_heading = "Network")]
+    #[arg(long, value_name = "HOST[:PORT]", env = "GOSSIP_CDN_PEERS", value_delimiter = ',', help_heading = "Common")]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) peers: Vec<String>,
     /// Join a closed network without its secret. Pass an invitation from `gossip-cdn invite`: - for standard input, or
@@ -66,7 +66,7 @@ pub struct NodeArgs {
     pub(super) advertise: Option<String>,
     /// Public base URL of this node, such as a proxy's https://files.example.org. It is used in links, and allowed as
     /// the console's origin [default: the address that each client uses]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PUBLIC_URL", help_heading = "Sites and origins")]
+    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PUBLIC_URL", help_heading = "Common")]
     pub(super) public_url: Option<String>,
     /// Certificate chain for https:// clients, as PEM; reloaded when it changes. Requires --tls-key
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_CERT", help_heading = "HTTPS")]
@@ -80,7 +80,7 @@ pub struct NodeArgs {
     #[arg(long, env = "GOSSIP_CDN_ACME", value_parser = BoolishValueParser::new(), help_heading = "HTTPS")]
     pub(super) acme: bool,
     /// The same, and also for this host name of the node itself; may be given several times
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME", value_delimiter = ',', help_heading = "HTTPS")]
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME", value_delimiter = ',', help_heading = "Common")]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) tls_name: Vec<String>,
     /// Also listen on this address, such as 0.0.0.0:80, and redirect every request there to HTTPS
@@ -212,12 +212,12 @@ pub struct NodeArgs {
     pub(super) reserve: Option<Size>,
     /// Maximum disk space for blobs, including cached ones; 0 moves all blobs to other nodes [default: what the
     /// node's blobs use, plus what is free for more]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE", help_heading = "Storage")]
+    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE", help_heading = "Common")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) space: Option<Size>,
     /// Keep large files on this disk instead of in the data folder, and at most SIZE there; may be given several times.
     /// After the node's first start, a new disk also needs `gossip-cdn disk add`
-    #[arg(long, value_name = "PATH[=SIZE]", env = "GOSSIP_CDN_DISK", value_delimiter = ',', help_heading = "Storage")]
+    #[arg(long, value_name = "PATH[=SIZE]", env = "GOSSIP_CDN_DISK", value_delimiter = ',', help_heading = "Common")]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) disk: Vec<String>,
     /// Store large blobs in an object store (s3://BUCKET/PREFIX, gs://... or az://...), and use the local disk as a
@@ -226,7 +226,7 @@ pub struct NodeArgs {
     pub(super) payloads: Option<String>,
     /// Failure domain of this node; the copies of a blob and the votes go to different zones [default: a zone of its
     /// own]
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE", help_heading = "Storage")]
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE", help_heading = "Common")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) zone: Option<String>,
     /// Replication factor: a number, or `all`. Only used when this node creates a network; change it later with
