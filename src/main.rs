@@ -51,7 +51,7 @@ enum Command {
     /// the voters or more are restored, run `gossip-cdn data recover --yes` once when they have started.
     #[command(after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
                             gossip-cdn restore --in-place --data ./copy-of-node-1\n\n\
-                            To put a folder of a bucket back to an earlier time: gossip-cdn restore photos/2026 --at \"2026-12-24 18:00\"")]
+                            To put a folder of a bucket back to an earlier time: gossip-cdn bucket restore photos/2026 --at \"2026-12-24 18:00\"")]
     Restore {
         #[command(flatten)]
         arguments: RestoreArgs,
@@ -93,7 +93,7 @@ enum Invocation {
     /// Print this and exit.
     Print(Vec<u8>),
     /// Ask a node; see [`gossip_cdn_cli::run`].
-    Client(ClientCommand),
+    Client { command: ClientCommand, is_json: bool },
 }
 
 /// Why the command line gives no [`Invocation`].
@@ -104,9 +104,14 @@ enum Misuse {
     Config(ConfigError),
 }
 
+/// All commands and their flags.
+fn definition() -> clap::Command {
+    usage::with_json(Cli::command())
+}
+
 /// Parses the command line. For the commands that serve, also reads the environment and the configuration file.
 fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invocation, Misuse> {
-    let matches = usage::with_headings(Cli::command()).try_get_matches_from(usage::expand(Vec::from_iter(arguments)));
+    let matches = usage::with_headings(definition()).try_get_matches_from(usage::expand(Vec::from_iter(arguments)));
     let matches = matches.map_err(usage::with_safe_tip).map_err(Misuse::Arguments)?;
     let command = Cli::from_arg_matches(&matches).map_err(Misuse::Arguments)?.command;
     match command {
@@ -122,14 +127,14 @@ fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invo
         Command::Restore { arguments, download } => Ok(Invocation::Restore(arguments, download)),
         Command::Completions { shell } => Ok(Invocation::Print(completions(shell))),
         Command::Manual { folder } => Ok(Invocation::Manual(folder)),
-        Command::Reference => Ok(Invocation::Print(usage::reference(Cli::command()).into_bytes())),
-        Command::Client(command) => Ok(Invocation::Client(command)),
+        Command::Reference => Ok(Invocation::Print(usage::reference(definition()).into_bytes())),
+        Command::Client(command) => Ok(Invocation::Client { command, is_json: usage::wants_json(&matches) }),
     }
 }
 
 fn completions(shell: Shell) -> Vec<u8> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "gossip-cdn", &mut script);
+    clap_complete::generate(shell, &mut definition(), "gossip-cdn", &mut script);
     script
 }
 
@@ -143,9 +148,9 @@ fn main() {
         Ok(Invocation::Restore(arguments, download)) => (restore(arguments, download), None),
         Ok(Invocation::Manual(folder)) => (manual(&folder), None),
         Ok(Invocation::Print(text)) => (print(&text), None),
-        Ok(Invocation::Client(command)) => {
+        Ok(Invocation::Client { command, is_json }) => {
             let system = System::new();
-            (system.block_on(gossip_cdn_cli::run(command)), Some(system))
+            (system.block_on(gossip_cdn_cli::run(command, is_json)), Some(system))
         }
         Err(Misuse::Arguments(error)) => (show(&error), None),
         Err(Misuse::Config(error)) => (complain(&error, USAGE), None::<SystemRunner>),
@@ -217,7 +222,7 @@ fn report_restore(result: Result<daemon::Restored, RestoreError>) -> i32 {
 }
 
 fn manual(folder: &Path) -> i32 {
-    match usage::write_manual(Cli::command(), folder) {
+    match usage::write_manual(definition(), folder) {
         Ok(()) => 0,
         Err(error) => complain(&format!("cannot write the manual pages to {}: {error}", folder.display()), 1),
     }
@@ -263,12 +268,12 @@ mod tests {
 
     #[test]
     fn the_definition_of_the_command_line_is_sound() {
-        Cli::command().debug_assert();
+        definition().debug_assert();
     }
 
     #[test]
     fn every_command_shows_an_example() {
-        for command in Cli::command().get_subcommands() {
+        for command in definition().get_subcommands() {
             assert!(command.get_after_help().is_some_and(|help| help.to_string().starts_with("Example: gossip-cdn ")), "{command}");
             assert!(command.get_about().is_some(), "{command}");
         }
@@ -277,14 +282,30 @@ mod tests {
     #[test]
     fn the_overview_lists_every_visible_command_once() {
         let Err(Misuse::Arguments(help)) = parsed("gossip-cdn --help") else { panic!("no help") };
-        for command in Cli::command().get_subcommands() {
+        for command in definition().get_subcommands() {
             assert_eq!(help.to_string().matches(&format!("\n  {command} ")).count(), usize::from(!command.is_hide_set()), "{command}");
         }
     }
 
     #[test]
+    fn the_help_stays_short_and_begins_with_the_common_flags() {
+        let root = definition();
+        assert!(root.get_subcommands().filter(|command| !command.is_hide_set()).count() <= 27);
+        let headings = Vec::from_iter(root.find_subcommand("node").unwrap().get_arguments().filter_map(clap::Arg::get_help_heading));
+        assert_eq!((headings[0], headings.iter().filter(|heading| **heading == "Common").count()), ("Common", 10));
+    }
+
+    #[test]
+    fn json_is_a_flag_of_client_commands_at_every_depth() {
+        for line in ["du", "share a-bucket/", "member invite", "site dns ls", "purge http://example.org/"] {
+            assert!(matches!(parsed(&format!("gossip-cdn {line} --json")), Ok(Invocation::Client { is_json: true, .. })), "{line}");
+            assert!(matches!(parsed(&format!("gossip-cdn {line}")), Ok(Invocation::Client { is_json: false, .. })), "{line}");
+        }
+    }
+
+    #[test]
     fn every_flag_of_a_node_has_a_heading() {
-        for flag in Cli::command().find_subcommand("node").unwrap().get_arguments() {
+        for flag in definition().find_subcommand("node").unwrap().get_arguments() {
             assert!(flag.get_help_heading().is_some() || flag.is_hide_set(), "{}", flag.get_id());
         }
     }
@@ -295,7 +316,7 @@ mod tests {
         assert_eq!(manual(&folder.path().join("man1")), 0);
         let has_page = |name: &str| folder.path().join(format!("man1/gossip-cdn{name}.1")).is_file();
         assert_eq!(["", "-put", "-member-drain", "-manual"].map(has_page), [true, true, true, false]);
-        let reference = usage::reference(Cli::command());
+        let reference = usage::reference(definition());
         for text in ["### gossip-cdn member drain\n", "| `--listen <ADDRESS>` |", "`GOSSIP_CDN_LISTEN`", "| `gossip-cdn members` |"] {
             assert!(reference.contains(text), "{text}");
         }

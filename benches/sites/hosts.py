@@ -44,7 +44,7 @@ class Site(Nodes):
 
     def objects(self):
         """The size of each object in the site's bucket."""
-        pages = map(json.loads, self.members[0].output("bucket", "ls", "-r", "--json", "site").splitlines())
+        pages = map(json.loads, self.members[0].output("ls", "-r", "--json", "site").splitlines())
         return {found["key"]: found["size"] for page in pages for found in page["objects"]}
 
 

@@ -1,4 +1,4 @@
-//! The `key` command: issues, lists and revokes access keys, and backs up the owner key.
+//! The `key` command: issues, lists and revokes access keys.
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
@@ -10,9 +10,10 @@ use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
 
 use super::client::collect;
+use super::credentials::login;
 use super::credentials::login::read_key;
 use super::error::{CommandError, Tally};
-use super::list::delete;
+use super::files::remove::delete;
 use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 
@@ -32,11 +33,14 @@ enum KeyCommand {
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop\n         \
                             gossip-cdn key create restic --may read,create:backups --may delete:backups/locks/")]
     Create(CreateArgs),
+    /// Save an access key for a node, and make that node the default; reads the key from the terminal or standard input
+    #[command(after_help = "Example: gossip-cdn key login https://files.example.org")]
+    Login(login::LoginArgs),
+    /// Remove a saved access key from this machine
+    #[command(after_help = "Example: gossip-cdn key logout")]
+    Logout(login::LogoutArgs),
     /// List the issued keys, without their secrets
     Ls {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -74,9 +78,6 @@ struct CreateArgs {
     /// How much the key may upload in total, such as 10G [default: no limit]
     #[arg(long, value_name = "SIZE")]
     bytes: Option<Size>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -84,9 +85,11 @@ struct CreateArgs {
 pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
     match arguments.command {
         KeyCommand::Create(arguments) => create(screen, arguments).await,
-        KeyCommand::Ls { json, connection } => {
+        KeyCommand::Login(arguments) => login::login(screen, arguments).await,
+        KeyCommand::Logout(arguments) => login::logout(screen, arguments),
+        KeyCommand::Ls { connection } => {
             let found: Verbatim<AccessKeysResponse> = connection.admin().await?.json("/-/keys").await?;
-            screen.raw(&if json { format!("{}\n", found.json) } else { rows(found.read.keys) }).map(|()| Tally::default())
+            screen.show(&found.json, &rows(found.read.keys)).map(|()| Tally::default())
         }
         KeyCommand::Revoke { ids, connection } => {
             delete(screen, &connection.admin().await?, "/-/keys", ids.iter().map(|id| escaped(id))).await
@@ -95,7 +98,7 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
 }
 
 async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
-    let CreateArgs { name, mut buckets, previews, may, given, span, bytes, json, connection } = arguments;
+    let CreateArgs { name, mut buckets, previews, may, given, span, bytes, connection } = arguments;
     buckets.extend(previews.iter().map(|site| format!("{site}/{}", Series::Previews.prefix())));
     let may = scope(may, &buckets);
     KeyScope::parse(&may).map_err(|bad| CommandError::Usage(bad.to_string()))?;
@@ -107,11 +110,8 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     let key: Verbatim<AccessKeyResponse> = client.parse(&collect(client.success(sent).await?).await?)?;
     let id = printable(&key.read.id);
     let secret = printable(&key.read.secret.unwrap_or_default());
-    if json {
-        screen.line(&key.json.to_string())?;
-    } else if !given {
-        screen.line(&format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"))?;
-    }
+    let variables = format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}");
+    screen.show(&key.json, if given { "" } else { &variables })?;
     let once = if given { "" } else { "The secret is shown only once. " };
     screen.note(&format!(
         "{once}The key (permissions: {}) is valid on all your nodes until {}. Use its id and its \

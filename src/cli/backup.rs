@@ -21,6 +21,7 @@ use gossip_cdn_schema::backup::{Frame, Manifest};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::StatusResponse;
 use indicatif::HumanBytes;
+use serde_json::json;
 
 use self::folder::BackupFolder;
 use super::client::{Client, chunk};
@@ -77,7 +78,7 @@ pub fn backup_url(place: &Path) -> Option<&str> {
 #[cfg_attr(not(feature = "remote-backup"), expect(unused_variables, reason = "it only refuses"))]
 pub async fn download_backup(url: &str, arguments: DownloadArgs, is_previous: bool, dir: &Path) -> Result<(), CommandError> {
     cfg_select! {
-        feature = "remote-backup" => Box::pin(download::run(&Screen::new(), url, arguments, is_previous, dir)).await,
+        feature = "remote-backup" => Box::pin(download::run(&Screen::new(false), url, arguments, is_previous, dir)).await,
         _ => Err(not_built()),
     }
 }
@@ -124,7 +125,12 @@ async fn to_folder(screen: &Screen, arguments: BackupArgs) -> Outcome {
 }
 
 fn report(screen: &Screen, place: &Path, manifest: &Manifest, copied: u64) -> Outcome {
-    let Manifest { name, node, time, files, .. } = manifest;
+    let Manifest { name, node, time, files, skipped, unreadable, is_current, .. } = manifest;
+    let result = json!({
+        "node": node, "time": time, "files": files, "copied_bytes": copied,
+        "skipped": skipped, "unreadable": unreadable, "is_current": is_current,
+    });
+    screen.show(&result, "")?;
     let (name, time, copied) = (printable(name), printable(time), HumanBytes(copied));
     screen.note(&format!(
         "{} holds {name} (node {node}) as of {time}, with {files} files and buckets; {copied} were copied",

@@ -2,6 +2,7 @@
 
 mod versions;
 
+use std::fmt;
 use std::marker::PhantomData;
 use std::str::FromStr;
 
@@ -9,18 +10,19 @@ use awc::http::{Method, Uri};
 use clap::{Args, Subcommand};
 use gossip_cdn_model::object::Object;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse};
-use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
+use gossip_cdn_schema::keys::{escaped, is_folder};
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::size::Size;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::client::{Client, with_query};
 use super::credentials::Staleness;
 use super::error::{CommandError, Tally};
-use super::list::PAGE;
+use super::files::{PAGE, remove};
 use super::screen::{Screen, Verbatim, bytes, printable, table};
-use super::{Connection, Outcome};
+use super::{Connection, Outcome, webhooks};
 
 /// The consistency modes of a bucket.
 const MODES: [&str; 2] = ["strong", "eventual"];
@@ -34,24 +36,16 @@ pub struct BucketArgs {
 
 #[derive(Debug, Subcommand)]
 enum BucketCommand {
-    /// List all buckets, or the contents of a bucket or folder
+    /// List the buckets, with their quotas and who may read them
     Ls {
-        /// Bucket to list, optionally followed by a folder
-        #[arg(value_name = "BUCKET[/FOLDER]")]
-        folder: Option<KeyRef>,
-        /// Also list the files in all subfolders
-        #[arg(short, long, requires = "folder")]
-        recursive: bool,
-        /// Print JSON, one page per line
-        #[arg(long)]
-        json: bool,
         #[command(flatten)]
         staleness: Staleness,
         #[command(flatten)]
         connection: Connection,
     },
     /// Create a private bucket; prints its link
-    Make {
+    #[command(visible_alias = "make")]
+    Create {
         /// Bucket name: 3 to 63 lowercase letters, digits, hyphens and dots
         #[arg(value_parser = name)]
         bucket: String,
@@ -61,14 +55,17 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Remove an empty bucket, or delete a file from a bucket, on all nodes
+    /// Remove an empty bucket; to delete only files, use `gossip-cdn rm`
     Rm {
-        /// Bucket, file or folder to remove
-        #[arg(value_name = "BUCKET[/KEY]")]
-        target: KeyRef,
-        /// Delete all files in the bucket or folder
+        /// Bucket name
+        #[arg(value_parser = name)]
+        bucket: String,
+        /// First delete all its files
         #[arg(short, long)]
         recursive: bool,
+        /// Only list the files that would be deleted
+        #[arg(long, requires = "recursive")]
+        dry_run: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -112,11 +109,14 @@ enum BucketCommand {
     /// Keep earlier versions of a bucket's files, limit its locks, allow public uploads, or turn compression off; prints
     /// these settings
     Set(versions::SetArgs),
-    /// Put a folder back to an earlier time, in a bucket that keeps versions; the same as `gossip-cdn restore --at`
+    /// Put a folder back to an earlier time, in a bucket that keeps versions
     ///
     /// Files get their earlier content as a new version, and files that did not exist then are deleted. All later
     /// versions stay, so a restore can be undone by another one.
     Restore(versions::RestoreArgs),
+    /// Name the receivers of bucket events, and show their queues
+    #[command(subcommand, after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events")]
+    Webhook(webhooks::WebhookCommand),
     /// Limit how much a bucket may hold; prints its usage and its quota
     Quota {
         /// Bucket name
@@ -134,7 +134,7 @@ enum BucketCommand {
 }
 
 /// A bucket, and a key in it that may be empty.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeyRef {
     pub(super) bucket: String,
     pub(super) key: String,
@@ -150,6 +150,12 @@ impl FromStr for KeyRef {
     }
 }
 
+impl fmt::Display for KeyRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.bucket, self.key)
+    }
+}
+
 impl KeyRef {
     /// The beginning of all keys in the folder of this name.
     pub(super) fn prefix(&self) -> String {
@@ -159,6 +165,27 @@ impl KeyRef {
     /// The list of that folder.
     pub(super) fn pages(&self, recursive: bool) -> Pages<KeysResponse> {
         Pages::of(&format!("/-/buckets/{}", self.bucket), self.prefix(), recursive)
+    }
+
+    /// A list with only the file of this name.
+    pub(super) async fn file(&self, client: &Client) -> Result<KeysResponse, CommandError> {
+        let query = [("prefix", Some(self.key.clone())), ("limit", Some("1".into()))];
+        let page: KeysResponse = client.json(&with_query(&format!("/-/buckets/{}", self.bucket), &query)).await?;
+        if page.objects.first().is_some_and(|first| first.key == self.key) {
+            return Ok(KeysResponse { next: None, ..page });
+        }
+        Err(self.explain_absence(client).await)
+    }
+
+    /// The error for a name that no file has.
+    pub(super) async fn explain_absence(&self, client: &Client) -> CommandError {
+        match self.pages(true).next(client).await {
+            Ok(Some(page)) if self.key.is_empty() || !page.read.objects.is_empty() => {
+                CommandError::Usage(printable(&format!("{self} is a folder; add -r")))
+            }
+            Err(error @ CommandError::NotFound(_)) => error,
+            Ok(_) | Err(_) => CommandError::NotFound(printable(&format!("there is no file or folder {self}"))),
+        }
     }
 
     /// All keys in that folder and below it.
@@ -239,14 +266,9 @@ impl<P: Page> Pages<P> {
 
 pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
     match arguments.command {
-        BucketCommand::Ls { folder, recursive, json, staleness, connection } => {
-            let client = connection.client().await?.reading(staleness.stale);
-            match folder {
-                Some(folder) => list_keys(screen, &client, folder.pages(recursive), json).await?,
-                None => list_buckets(screen, &client, json).await?,
-            }
-        }
-        BucketCommand::Make { bucket: name, consistency, connection } => {
+        BucketCommand::Ls { staleness, connection } => list(screen, &connection.client().await?.reading(staleness.stale)).await?,
+        BucketCommand::Webhook(command) => return webhooks::run(screen, command).await,
+        BucketCommand::Create { bucket: name, consistency, connection } => {
             let bucket = make(&connection.client().await?, &name, consistency.clone()).await?;
             if let Some(wanted) = consistency.filter(|wanted| bucket.consistency.name() != wanted) {
                 let mode = bucket.consistency.name();
@@ -254,12 +276,14 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
                     "the bucket is {mode}; `gossip-cdn bucket consistency {name} {wanted}` changes that"
                 )));
             }
-            screen.line(&printable(&bucket.url))?;
+            screen.show(&json!(bucket), &printable(&bucket.url))?;
         }
-        BucketCommand::Rm { target, recursive, connection } => remove(&connection.client().await?, &target, recursive).await?,
+        BucketCommand::Rm { bucket, recursive, dry_run, connection } => {
+            remove(screen, &connection.client().await?, bucket, recursive, dry_run).await?
+        }
         BucketCommand::Public { target, list, connection } => {
             let bucket = configure(screen, &connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
-            screen.line(&(printable(&bucket.url) + &escaped(&target.prefix())))?;
+            screen.show(&json!(bucket), &(printable(&bucket.url) + &escaped(&target.prefix())))?;
         }
         BucketCommand::Private { target, list, connection } => {
             if list && !target.key.is_empty() {
@@ -272,13 +296,14 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             }
         }
         BucketCommand::Consistency { bucket, mode, connection } => {
-            screen.line(show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?.consistency.name())?;
+            let bucket = show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?;
+            screen.show(&json!(bucket), bucket.consistency.name())?;
         }
         BucketCommand::Set(arguments) => versions::set(screen, arguments).await?,
         BucketCommand::Restore(arguments) => versions::restore(screen, arguments).await?,
         BucketCommand::Quota { bucket, bytes, objects, connection } => {
             let bucket = show_or_change(screen, connection, &bucket, &[("max_bytes", bytes), ("max_objects", objects)]).await?;
-            screen.line(&usage(&bucket).join(", "))?;
+            screen.show(&json!(bucket), &usage(&bucket).join(", "))?;
         }
     }
     Ok(Tally::default())
@@ -337,35 +362,27 @@ fn readers(bucket: &BucketResponse, is_locked: bool) -> String {
     }
 }
 
-async fn list_buckets(screen: &Screen, client: &Client, json: bool) -> Result<(), CommandError> {
+async fn list(screen: &Screen, client: &Client) -> Result<(), CommandError> {
     let mut pages = Pages::<BucketsResponse>::of("/-/buckets", String::new(), true);
     while let Some(page) = pages.next(client).await? {
-        if json {
-            screen.line(&page.json.to_string())?;
-            continue;
-        }
         let is_locked = client.is_locked().await?;
         let row = |bucket: BucketResponse| {
             let [size, objects] = usage(&bucket);
             let readers = readers(&bucket, is_locked);
             vec![bucket.created, size, objects, bucket.consistency.name().to_owned(), readers, bucket.name]
         };
-        screen.raw(&table(&Vec::from_iter(page.read.buckets.into_iter().map(row))))?;
+        screen.show(&page.json, &table(&Vec::from_iter(page.read.buckets.into_iter().map(row))))?;
     }
     Ok(())
 }
 
-async fn list_keys(screen: &Screen, client: &Client, mut pages: Pages<KeysResponse>, json: bool) -> Result<(), CommandError> {
+/// All buckets that the client may see.
+pub(super) async fn all(client: &Client) -> Result<Vec<BucketResponse>, CommandError> {
+    let (mut pages, mut buckets) = (Pages::<BucketsResponse>::of("/-/buckets", String::new(), true), Vec::new());
     while let Some(page) = pages.next(client).await? {
-        if json {
-            screen.line(&page.json.to_string())?;
-            continue;
-        }
-        let folders = page.read.folders.into_iter().map(|folder| vec![String::new(), "folder".into(), folder]);
-        let objects = page.read.objects.into_iter().map(|object| vec![object.created, bytes(object.size), object.key]);
-        screen.raw(&table(&Vec::from_iter(folders.chain(objects))))?;
+        buckets.extend(page.read.buckets);
     }
-    Ok(())
+    Ok(buckets)
 }
 
 /// Makes a bucket unless it is there, and returns its description.
@@ -399,18 +416,17 @@ pub(crate) fn links(client: &Client, bucket: &BucketResponse, preview: Option<&s
     names.map(|name| printable(&format!("{scheme}://{name}{}/", port.map(|port| format!(":{port}")).unwrap_or_default()))).collect()
 }
 
-async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandError> {
-    let delete = async |path: String| client.perform(Method::DELETE, &path).await.map(drop);
-    let (mut pages, mut was_folder) = (target.pages(true), false);
-    while recursive && let Some(page) = pages.next(client).await? {
-        for object in page.read.objects {
-            delete(path_of(&target.bucket, &object.key)).await?;
-            was_folder = true;
+async fn remove(screen: &Screen, client: &Client, bucket: String, recursive: bool, dry_run: bool) -> Result<(), CommandError> {
+    let path = format!("/-/buckets/{bucket}");
+    if recursive {
+        let page: KeysResponse = client.json(&format!("{path}?limit=1")).await?;
+        if page.bucket.keep_versions != "off" && !page.objects.is_empty() {
+            return Err(CommandError::Conflict(format!(
+                "nothing was deleted, because {bucket} keeps versions; run `gossip-cdn rm -r {bucket}`, and remove the bucket when \
+                 they have expired"
+            )));
         }
+        remove::folder(screen, client, &KeyRef { bucket, key: String::new() }, dry_run).await?;
     }
-    match target.key.as_str() {
-        "" => delete(format!("/-/buckets/{}", target.bucket)).await,
-        _ if was_folder => Ok(()),
-        key => delete(path_of(&target.bucket, key)).await,
-    }
+    if dry_run { Ok(()) } else { client.perform(Method::DELETE, &path).await.map(drop) }
 }

@@ -43,7 +43,7 @@ const PROBE: Duration = Duration::from_secs(10);
 /// The node to connect to.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection")]
-pub(crate) struct Connection {
+pub struct Connection {
     /// Base URL of the node to connect to. If the node is locked, set GOSSIP_CDN_KEY=ID:SECRET or use `gossip-cdn
     /// login` [default: the node of the last login, or the one on this machine, usually http://127.0.0.1:7701]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE")]

@@ -6,6 +6,7 @@ use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::disks::{DiskArgument, DiskResponse, DiskState, DisksResponse};
+use serde_json::json;
 
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
@@ -22,7 +23,7 @@ const REPORT_EVERY: u32 = 10;
 pub enum DiskCommand {
     /// List the disks of a node, with their state and their use
     #[command(after_help = "Example: gossip-cdn disk ls --node http://127.0.0.1:7702")]
-    Ls(ListArgs),
+    Ls(Connection),
     /// Add a disk to a running node, or change its size
     ///
     /// Mount it first: the node writes a marker into that folder, and uses it only while the marker is there. The first
@@ -35,16 +36,6 @@ pub enum DiskCommand {
     /// `gossip-cdn disk add` stops a removal.
     #[command(after_help = "Example: gossip-cdn disk rm /mnt/disk1")]
     Rm(RemoveArgs),
-}
-
-/// Arguments of `disk ls`.
-#[derive(Debug, Args)]
-pub struct ListArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    connection: Connection,
 }
 
 /// Arguments of `disk add`.
@@ -76,15 +67,18 @@ pub struct RemoveArgs {
 
 pub(crate) async fn run(screen: &Screen, command: DiskCommand) -> Outcome {
     match command {
-        DiskCommand::Ls(ListArgs { json, connection }) => {
+        DiskCommand::Ls(connection) => {
             let disks: Verbatim<DisksResponse> = connection.admin().await?.json("/-/disks").await?;
-            screen.raw(&if json { format!("{}\n", disks.json) } else { rows(&disks.read) })?;
+            screen.show(&disks.json, &rows(&disks.read))?;
         }
         DiskCommand::Add(AddArgs { disk, force, connection }) => add(screen, &connection.admin().await?, &disk, force).await?,
         DiskCommand::Rm(RemoveArgs { disk, force, connection }) => {
             remove(screen, &connection.admin().await?, &disk, force).await?;
             let outcome = if force { "is forgotten, and its files were not moved" } else { "can be unmounted" };
-            screen.line(&format!("{} {outcome}; remove it from the node's settings", disk.path.display()))?;
+            screen.show(
+                &json!({ "removed": disk.path.display().to_string(), "files_moved": !force }),
+                &format!("{} {outcome}; remove it from the node's settings", disk.path.display()),
+            )?;
         }
     }
     Ok(Tally::default())
@@ -103,7 +97,7 @@ async fn change(
 async fn add(screen: &Screen, client: &Client, disk: &DiskArgument, force: bool) -> Result<(), CommandError> {
     let (path, DisksResponse(before)) = (disk.path.display().to_string(), client.json("/-/disks").await?);
     let after = change(client, Method::PUT, disk, force).await?;
-    screen.raw(&rows(&after))?;
+    screen.show(&json!(after), &rows(&after))?;
     if after.0.get(&path).is_some_and(DiskResponse::looks_unmounted) {
         screen.note(&format!("{path} is on the root file system; if its disk is not mounted, remove it with `gossip-cdn disk rm`"));
     }

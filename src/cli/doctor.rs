@@ -47,9 +47,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Arguments of `doctor`.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -106,7 +103,7 @@ impl Finding {
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
-    let DoctorArgs { json, connection } = arguments;
+    let DoctorArgs { connection } = arguments;
     let mut client = connection.admin().await?;
     client.time_limit = TIMEOUT;
     let mut findings = Vec::new();
@@ -121,12 +118,8 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
         findings.push(readiness::check(&client).await);
         findings.extend(inspect(&client, stored).await);
     }
-    if json {
-        let rows: Vec<_> = findings.iter().map(as_json).collect();
-        screen.line(&json!({ "node": client.node.to_string(), "checks": rows }).to_string())?;
-    } else {
-        screen.raw(&as_text(&findings))?;
-    }
+    let checks = Vec::from_iter(findings.iter().map(as_json));
+    screen.show(&json!({ "node": client.node.to_string(), "checks": checks }), &as_text(&findings))?;
     let mut tally = Tally::default();
     if findings.iter().any(|finding| finding.verdict == Verdict::Fault) {
         tally.add(CommandError::Failed(String::new()));

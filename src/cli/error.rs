@@ -12,6 +12,8 @@
 
 pub(crate) use gossip_cdn_client::Error as CommandError;
 
+use crate::screen::Screen;
+
 pub(crate) fn exit_code(error: &CommandError) -> i32 {
     match error {
         CommandError::ReaderGone => 0,
@@ -33,6 +35,18 @@ pub(crate) struct Tally {
 impl Tally {
     pub(crate) fn add(&mut self, error: CommandError) {
         self.first.get_or_insert(error);
+    }
+
+    /// Reports the error of one step, and lets the command go on, unless no further step can succeed.
+    pub(crate) fn go_on(&mut self, screen: &Screen, step: Result<(), CommandError>) -> Result<(), CommandError> {
+        match step {
+            Ok(()) | Err(CommandError::Unreachable(_) | CommandError::ReaderGone) => step,
+            Err(error) => {
+                screen.note(&error.to_string());
+                self.add(error);
+                Ok(())
+            }
+        }
     }
 
     /// The exit code: that of the first fault.

@@ -11,6 +11,8 @@ use std::str::FromStr;
 
 use clap::Args;
 use gossip_cdn_client::get::{self, Break, Progress, WantedBlob, describe, holds};
+use gossip_cdn_schema::keys::{is_folder, path_of};
+use serde_json::json;
 
 use super::address::{BlobName, BlobRef};
 use super::bucket::KeyRef;
@@ -31,8 +33,8 @@ const EXTENSION_MAX: usize = 20;
 /// Arguments of `get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Ids or links of the blobs to download, or folders of buckets with a final /
-    #[arg(required = true, value_name = "ID|LINK|BUCKET/FOLDER/")]
+    /// Files to download, or folders of buckets with a final /
+    #[arg(required = true, value_name = "ID|LINK|BUCKET/PATH")]
     sources: Vec<DownloadSource>,
     /// Output file or folder, or - for standard output (the default). A path that ends in / is created as a folder
     #[arg(short, long, value_name = "FILE|DIR")]
@@ -50,14 +52,14 @@ pub struct GetArgs {
 #[derive(Debug, Clone)]
 enum DownloadSource {
     Blob(BlobName),
-    Folder(KeyRef),
+    Path(KeyRef),
 }
 
 impl FromStr for DownloadSource {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text.ends_with('/') && !text.contains("://") { text.parse().map(Self::Folder) } else { text.parse().map(Self::Blob) }
+        if text.contains('/') && !text.contains("://") { text.parse().map(Self::Path) } else { text.parse().map(Self::Blob) }
     }
 }
 
@@ -74,16 +76,18 @@ enum Destination {
 
 pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     let GetArgs { sources, output, from, staleness, connection } = arguments;
-    let (mut blobs, mut folders) = (Vec::new(), Vec::new());
+    let (mut blobs, mut files, mut folders) = (Vec::new(), Vec::new(), Vec::new());
     for source in sources {
         match source {
             DownloadSource::Blob(name) => blobs.push(name),
-            DownloadSource::Folder(folder) => folders.push(folder),
+            DownloadSource::Path(path) if is_folder(&path.key) => folders.push(path),
+            DownloadSource::Path(path) => files.push(path_of(&path.bucket, &path.key)),
         }
     }
-    let destination = destination(output, blobs.len())?;
-    let client = if folders.is_empty() { connection.reader(&blobs, &from).await? } else { connection.client().await? };
+    let destination = destination(output, blobs.len() + files.len())?;
+    let client = if folders.is_empty() && files.is_empty() { connection.reader(&blobs, &from).await? } else { connection.client().await? };
     let (client, mut tally) = (client.reading(staleness.stale), Tally::default());
+    blobs.extend(files.into_iter().map(|path| BlobName::Key { node: client.node.clone(), path }));
     let from = clients_at(&client, &from)?;
     for folder in &folders {
         let Destination::Folder(output) = &destination else {
@@ -137,6 +141,9 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
         let wanted = describe(nodes, blob).await?;
         let done = match destination {
             Destination::StandardOutput => {
+                if screen.is_json {
+                    return Err(CommandError::Usage("--json needs -o, because standard output would carry the file".into()));
+                }
                 if is_watched() && !wanted.media_type.starts_with("text/") {
                     return Err(CommandError::Usage(format!(
                         "{} is not text and would garble the terminal: use -o FILE, or -o . to save it under its own name",
@@ -150,12 +157,14 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
                     std::fs::OpenOptions::new().write(true).open(path).map_err(|error| CommandError::of_file("write", path, &error))?;
                 through(screen, nodes, &wanted, Box::new(device)).await
             }
-            Destination::File(path) => into_file(screen, nodes, &wanted, path).await,
+            Destination::File(path) => into_file(screen, nodes, &wanted, path)
+                .await
+                .and_then(|()| Ok(screen.show(&json!({ "path": path.display().to_string() }), "")?)),
             Destination::Folder(folder) => {
                 let path = place(folder, &wanted)?;
                 let done = into_file(screen, nodes, &wanted, &path).await;
                 if done.is_ok() {
-                    screen.line(&path.display().to_string())?;
+                    screen.show(&json!({ "path": path.display().to_string() }), &path.display().to_string())?;
                 }
                 done
             }

@@ -83,10 +83,10 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
 }
 
 /// Prints the files: as rows, or as JSON with one page per line. Returns their number.
-pub(crate) async fn print(screen: &Screen, client: &Client, listing: Listing, as_json: bool) -> Result<usize, CommandError> {
+pub(crate) async fn print(screen: &Screen, client: &Client, listing: Listing) -> Result<usize, CommandError> {
     let (mut pages, mut count, mut absent, mut unanswered) = (FilePages::new(client, listing), 0, Vec::new(), false);
     while let Some(page) = pages.next_page().await? {
-        screen.raw(&if as_json { format!("{}\n", json!({"blobs": page.blobs, "absent": page.absent})) } else { rows(&page.blobs) })?;
+        screen.show(&json!({"blobs": page.blobs, "absent": page.absent}), &rows(&page.blobs))?;
         (count, absent, unanswered) = (count + page.blobs.len(), page.absent, unanswered || page.unanswered);
     }
     if count > 0 {

@@ -35,6 +35,7 @@ use gossip_cdn_model::object::import::ImportState;
 use gossip_cdn_schema::buckets::import::ImportsResponse;
 use gossip_cdn_schema::plural::counted;
 use indicatif::ProgressBar;
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
@@ -324,6 +325,6 @@ impl Import<'_> {
     fn report(&self, subject: &str, what: &str) {
         self.reported.update(|count| count + 1);
         // The exit code still says so if nobody reads the output.
-        self.screen.line(&printable(&format!("not kept: {subject}: {what}"))).ok();
+        self.screen.show(&json!({ "subject": subject, "not_kept": what }), &printable(&format!("not kept: {subject}: {what}"))).ok();
     }
 }

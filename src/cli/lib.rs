@@ -6,7 +6,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `credentials` | which node is called, which key is sent, and saved keys |
-//! | `put`, `get`, `list`, `bucket`, `site` | uploads, downloads, lists, buckets, sites with their caches, DNS and traffic |
+//! | `put`, `get`, `files` | uploads and downloads; listing, copying, moving, deleting and measuring files |
+//! | `bucket`, `site` | buckets, sites with their caches, DNS and traffic |
 //! | `network`, `doctor`, `placement`, `disks` | members, diagnosis, replication settings, the disks of a node |
 //! | `health` | files that lack copies, their older versions, and scrubbing; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder or to another S3 server, and downloading it again |
@@ -24,10 +25,10 @@ mod credentials;
 mod disks;
 mod doctor;
 mod error;
+mod files;
 mod get;
 mod health;
 mod import;
-mod list;
 mod messages;
 mod network;
 mod owners;
@@ -50,10 +51,9 @@ use health::{salvage, scrub};
 use screen::Screen;
 
 pub use self::backup::{DownloadArgs, backup_url, download_backup};
-use self::credentials::login;
+use self::files::copy::Originals;
 use self::health::recover;
 use self::owners::secret;
-use self::site::purge;
 
 /// The exit code for wrong usage, including a configuration value out of range.
 pub const USAGE: i32 = 2;
@@ -76,14 +76,23 @@ pub enum ClientCommand {
                             gossip-cdn get 67e55044-10b1-426f-9247-bb680e5fe0c8 -o big.iso --from http://127.0.0.1:7701,http://127.0.0.1:7702"
     )]
     Get(get::GetArgs),
-    /// List blobs, except those in buckets; with --lost or --at-risk, list the blobs and objects that lack copies
-    #[command(alias = "list", after_help = "Example: gossip-cdn ls --name photo --all")]
-    Ls(list::LsArgs),
-    /// Delete blobs from all nodes
-    #[command(alias = "delete", after_help = "Example: gossip-cdn rm 67e55044-10b1-426f-9247-bb680e5fe0c8")]
-    Rm(list::RmArgs),
-    /// List, create and remove buckets, and change their settings
-    #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
+    /// List a bucket or a folder; without a path, the buckets and the blobs outside them
+    #[command(alias = "list", after_help = "Example: gossip-cdn ls photos/2026\n         gossip-cdn ls --name photo --all")]
+    Ls(files::list::LsArgs),
+    /// Copy a stored file or folder into a bucket; for files on this machine, use `put` and `get`
+    #[command(after_help = "Example: gossip-cdn cp -r photos/2026 archive/2026")]
+    Cp(files::copy::CopyArgs),
+    /// Move or rename a stored file or folder; each file is deleted after it was copied
+    #[command(after_help = "Example: gossip-cdn mv photos/IMG_1.jpg photos/2026/beach.jpg")]
+    Mv(files::copy::CopyArgs),
+    /// Delete files or folders from all nodes
+    #[command(alias = "delete", after_help = "Example: gossip-cdn rm -r photos/2025 --dry-run")]
+    Rm(files::remove::RmArgs),
+    /// Show what uses the space; sizes are those of one uncompressed copy
+    #[command(after_help = "Example: gossip-cdn du photos")]
+    Du(files::space::DuArgs),
+    /// List, create and remove buckets, and change their settings and webhooks
+    #[command(after_help = "Example: gossip-cdn bucket create photos\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
     /// Publish a folder as the new release of a web site; switches all nodes at once, and prints the site's links
     ///
@@ -92,11 +101,6 @@ pub enum ClientCommand {
     #[command(after_help = "Example: gossip-cdn publish dist/ blog --domain www.example.org\n         \
                             gossip-cdn publish dist/ blog --preview pr-7")]
     Publish(site::releases::PublishArgs),
-    /// Remove URLs from the cache in front of an origin, on all your nodes; see `gossip-cdn site create`
-    #[command(after_help = "Example: gossip-cdn purge https://www.example.org/index.html\n         \
-                            gossip-cdn purge https://www.example.org/news/ --prefix\n         \
-                            gossip-cdn purge https://www.example.org --group prices")]
-    Purge(purge::PurgeArgs),
     /// Copy a running node into a folder, or encrypted to another S3 server; later runs copy only the contents that are new
     ///
     /// The backup shows one moment, and has all files, access keys and shared links. It contains secret keys, so a
@@ -111,74 +115,33 @@ pub enum ClientCommand {
     /// resumes an import that was interrupted. Lifecycle rules and events take effect when the import has ended.
     #[command(after_help = "Example: gossip-cdn import http://10.0.0.9:9000 --users iam.zip --follow")]
     Import(import::ImportArgs),
-    /// Make the buckets, keys, sites and webhooks match a file; prints the difference
-    ///
-    /// The command can be repeated. It never removes a bucket, and removes other things only with --prune. Write a
-    /// secret as { from_env = "NAME" } or { from_file = "PATH" }.
-    #[command(after_help = "Example: gossip-cdn apply setup.toml --dry-run")]
-    Apply(setup::ApplyArgs),
-    /// Print the buckets, keys, sites and webhooks as a file for `apply`; it has no secrets
-    #[command(after_help = "Example: gossip-cdn export > setup.toml")]
-    Export(setup::ExportArgs),
+    /// Keep the buckets, keys, sites and webhooks in a file
+    #[command(subcommand, after_help = "Example: gossip-cdn setup apply setup.toml --dry-run")]
+    Setup(SetupCommand),
     /// Show the status of a node
     #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
     Status(network::StatusArgs),
-    /// Check that a node is ready to serve; exits with 0 if it is
-    ///
-    /// Asks GET /readyz, and needs no key. Use it as the health check of a container.
-    #[command(after_help = "Example: gossip-cdn ready --node http://127.0.0.1:7702")]
-    Ready(network::ReadyArgs),
-    /// Print the settings with which nodes form a private network; without a running node, a new network secret
-    ///
-    /// On the machine of a running node, it prints that network's secret, its peers and the root key. Give these
-    /// settings to all nodes, also to those that run already.
-    #[command(after_help = "Example: gossip-cdn secret b.example.org c.example.org\n         gossip-cdn secret --new")]
-    Secret(secret::SecretArgs),
-    /// Invite nodes or another owner to a closed network; prints the command to run on the new nodes
-    #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d\n         gossip-cdn invite --owner ada")]
-    Invite(owners::InviteArgs),
-    /// Issue, list and revoke access keys
+    /// Issue, list and revoke access keys, and log in with one
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
-    /// Save an access key for a node, and make that node the default; reads the key from the terminal or standard input
-    #[command(after_help = "Example: gossip-cdn login https://files.example.org")]
-    Login(login::LoginArgs),
-    /// Remove a saved access key from this machine
-    #[command(after_help = "Example: gossip-cdn logout")]
-    Logout(login::LogoutArgs),
-    /// Print a temporary link that opens a blob, a file or a folder without a key
+    /// Print a temporary link that opens a blob, a file or a folder without a key, or revoke one
     #[command(
         after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 24h\n         gossip-cdn share photos/2026/"
     )]
     Share(shares::ShareArgs),
-    /// Revoke a shared link on all your nodes
-    #[command(after_help = "Example: gossip-cdn unshare 'https://files.example.org/photos/2026/?share=TOKEN'")]
-    Unshare(shares::UnshareArgs),
     /// Diagnose a node, and suggest a fix for each problem
     #[command(after_help = "Example: gossip-cdn doctor --node http://127.0.0.1:7702")]
     Doctor(doctor::DoctorArgs),
-    /// Put the nodes in front of a web server, set the rules of a site, and list its releases
+    /// Put the nodes in front of a web server, and manage the rules, releases, cache, logs and DNS of sites
     #[command(subcommand, after_help = "Example: gossip-cdn site create shop --domain shop.example.org --origin http://10.0.0.5:8080")]
     Site(site::SiteCommand),
-    /// Let the nodes be the name servers of a domain, and send visitors to a near and healthy one
-    #[command(subcommand, after_help = "Example: gossip-cdn dns set cdn.example.org --ns ns1.example.org,ns2.example.org")]
-    Dns(site::dns::DnsCommand),
     /// Show the requests, the hit rate, the reasons for misses and the top paths of all nodes
     #[command(after_help = "Example: gossip-cdn traffic www --since 24h")]
     Traffic(site::traffic::TrafficArgs),
-    /// Follow the requests for a site or a bucket at all nodes; press Ctrl-C to stop
-    #[command(after_help = "Example: gossip-cdn tail www --status 5xx")]
-    Tail(site::tail::TailArgs),
-    /// Write the requests for a site or a bucket into another bucket
-    #[command(subcommand, after_help = "Example: gossip-cdn access-log set www --to logs")]
-    AccessLog(site::access_logs::AccessLogCommand),
-    /// Show the versions of a blob, and the nodes that store it
-    #[command(subcommand, after_help = "Example: gossip-cdn blob holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
-    Blob(BlobCommand),
     /// Send messages to all nodes, and read their history
     #[command(subcommand, after_help = "Example: gossip-cdn message history --follow")]
     Message(MessageCommand),
-    /// List, introduce and remove the members of the network
+    /// List, invite and remove the members of the network
     #[command(subcommand, after_help = "Example: gossip-cdn member ls --watch")]
     Member(MemberCommand),
     /// Set the copies or an erasure code, verify stored data, and recover from losses
@@ -187,20 +150,20 @@ pub enum ClientCommand {
     /// List, add and remove the disks of a node
     #[command(subcommand, after_help = "Example: gossip-cdn disk add /mnt/disk4")]
     Disk(disks::DiskCommand),
-    /// Name the receivers of bucket events, and show their queues
-    #[command(subcommand, after_help = "Example: gossip-cdn webhook set thumbnails https://app.example.org/events")]
-    Webhook(webhooks::WebhookCommand),
 }
 
-/// The subcommands of `blob`.
+/// The subcommands of `setup`.
 #[derive(Debug, Subcommand)]
-pub enum BlobCommand {
-    /// List the current versions of a blob and explain which one is served
-    #[command(after_help = "Example: gossip-cdn blob versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
-    Versions(list::BlobArgs),
-    /// List the nodes that have a durable copy of a blob
-    #[command(after_help = "Example: gossip-cdn blob holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
-    Holders(list::BlobArgs),
+pub enum SetupCommand {
+    /// Make the buckets, keys, sites and webhooks match a file; prints the difference
+    ///
+    /// The command can be repeated. It never removes a bucket, and removes other things only with --prune. Write a
+    /// secret as { from_env = "NAME" } or { from_file = "PATH" }.
+    #[command(after_help = "Example: gossip-cdn setup apply setup.toml --dry-run")]
+    Apply(setup::ApplyArgs),
+    /// Print the buckets, keys, sites and webhooks as a file for `apply`; it has no secrets
+    #[command(after_help = "Example: gossip-cdn setup export > setup.toml")]
+    Export(setup::ExportArgs),
 }
 
 /// The subcommands of `message`.
@@ -225,6 +188,20 @@ pub enum MemberCommand {
     /// List the members of the network, as a node sees them
     #[command(after_help = "Example: gossip-cdn member ls --watch")]
     Ls(network::MembersArgs),
+    /// Check that a node is ready to serve; exits with 0 if it is
+    ///
+    /// Asks GET /readyz, and needs no key. Use it as the health check of a container.
+    #[command(after_help = "Example: gossip-cdn member ready --node http://127.0.0.1:7702")]
+    Ready(network::ReadyArgs),
+    /// Print the settings with which nodes form a private network; without a running node, a new network secret
+    ///
+    /// On the machine of a running node, it prints that network's secret, its peers and the root key. Give these
+    /// settings to all nodes, also to those that run already.
+    #[command(after_help = "Example: gossip-cdn member secret b.example.org c.example.org\n         gossip-cdn member secret --new")]
+    Secret(secret::SecretArgs),
+    /// Invite nodes or another owner to a closed network; prints the command to run on the new nodes
+    #[command(after_help = "Example: gossip-cdn member invite --nodes 5 --for 7d\n         gossip-cdn member invite --owner ada")]
+    Invite(owners::InviteArgs),
     /// Make a node call another one, and keep trying until it answers
     ///
     /// Use it when a new node cannot reach the members that its invitation names, for example because they are behind
@@ -252,6 +229,12 @@ pub enum DataCommand {
     /// Show or change the replication factor, the erasure code, and the delay before an offline node's data is rebuilt
     #[command(after_help = "Example: gossip-cdn data settings copies=2 away=30m")]
     Settings(placement::SettingsArgs),
+    /// List the current versions of a blob and explain which one is served
+    #[command(after_help = "Example: gossip-cdn data versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    Versions(files::inspect::BlobArgs),
+    /// List the nodes that have a durable copy of a blob
+    #[command(after_help = "Example: gossip-cdn data holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    Holders(files::inspect::BlobArgs),
     /// Verify all data stored on a node, and repair damaged files from other nodes
     #[command(after_help = "Example: gossip-cdn data scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
@@ -270,50 +253,45 @@ pub enum DataCommand {
 }
 
 /// Runs a client's command and returns the exit code. Call it in an actix system.
-pub async fn run(command: ClientCommand) -> i32 {
-    let screen = Screen::new();
+pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
+    let screen = Screen::new(is_json);
     let outcome = match command {
         ClientCommand::Put(arguments) => put::run(&screen, arguments).await,
         ClientCommand::Get(arguments) => get::run(&screen, arguments).await,
-        ClientCommand::Ls(arguments) => list::ls(&screen, arguments).await,
-        ClientCommand::Rm(arguments) => list::rm(&screen, arguments).await,
+        ClientCommand::Ls(arguments) => files::list::run(&screen, arguments).await,
+        ClientCommand::Rm(arguments) => files::remove::run(&screen, arguments).await,
+        ClientCommand::Cp(arguments) => files::copy::run(&screen, arguments, Originals::Keep).await,
+        ClientCommand::Mv(arguments) => files::copy::run(&screen, arguments, Originals::Delete).await,
+        ClientCommand::Du(arguments) => files::space::run(&screen, arguments).await,
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
         ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
         ClientCommand::Site(command) => site::run(&screen, command).await,
-        ClientCommand::Dns(command) => site::dns::run(&screen, command).await,
         ClientCommand::Traffic(arguments) => site::traffic::run(&screen, arguments).await,
-        ClientCommand::Tail(arguments) => site::tail::run(&screen, arguments).await,
-        ClientCommand::AccessLog(command) => site::access_logs::run(&screen, command).await,
-        ClientCommand::Purge(arguments) => purge::run(&screen, arguments).await,
-        ClientCommand::Blob(BlobCommand::Versions(arguments)) => list::versions(&screen, arguments).await,
-        ClientCommand::Blob(BlobCommand::Holders(arguments)) => list::holders(&screen, arguments).await,
+        ClientCommand::Data(DataCommand::Versions(arguments)) => files::inspect::versions(&screen, arguments).await,
+        ClientCommand::Data(DataCommand::Holders(arguments)) => files::inspect::holders(&screen, arguments).await,
         ClientCommand::Message(MessageCommand::Say(arguments)) => messages::say(&screen, arguments).await,
         ClientCommand::Message(MessageCommand::History(arguments)) => messages::history(&screen, arguments).await,
         ClientCommand::Message(MessageCommand::Adopt(arguments)) => messages::adopt(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Recover(arguments)) => recover::run(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Salvage(arguments)) => salvage::run(&screen, arguments).await,
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
-        ClientCommand::Apply(arguments) => setup::apply(&screen, arguments).await,
-        ClientCommand::Export(arguments) => setup::export(&screen, arguments).await,
+        ClientCommand::Setup(SetupCommand::Apply(arguments)) => setup::apply(&screen, arguments).await,
+        ClientCommand::Setup(SetupCommand::Export(arguments)) => setup::export(&screen, arguments).await,
         ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
-        ClientCommand::Ready(arguments) => network::ready(arguments).await,
+        ClientCommand::Member(MemberCommand::Ready(arguments)) => network::ready(arguments).await,
         ClientCommand::Member(MemberCommand::Ls(arguments)) => network::members(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Introduce(arguments)) => network::introduce(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Forget(arguments)) => network::forget(&screen, arguments).await,
-        ClientCommand::Secret(arguments) => secret::run(&screen, arguments).await,
-        ClientCommand::Invite(arguments) => owners::invite(&screen, arguments).await,
+        ClientCommand::Member(MemberCommand::Secret(arguments)) => secret::run(&screen, arguments).await,
+        ClientCommand::Member(MemberCommand::Invite(arguments)) => owners::invite(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Expel(arguments)) => owners::expel(&screen, arguments).await,
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Settings(arguments)) => placement::settings(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Drain(arguments)) => placement::drain(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Scrub(arguments)) => scrub::run(&screen, arguments).await,
         ClientCommand::Disk(command) => disks::run(&screen, command).await,
-        ClientCommand::Webhook(command) => webhooks::run(&screen, command).await,
-        ClientCommand::Login(arguments) => login::login(&screen, arguments).await,
-        ClientCommand::Logout(arguments) => login::logout(&screen, arguments),
-        ClientCommand::Share(arguments) => shares::share(&screen, arguments).await,
-        ClientCommand::Unshare(arguments) => shares::unshare(&screen, arguments).await,
+        ClientCommand::Share(arguments) => shares::run(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
     };
     match outcome {

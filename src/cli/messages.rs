@@ -44,9 +44,6 @@ pub struct SayArgs {
     /// Media type of the message
     #[arg(long = "type", value_name = "TYPE", default_value = "text/plain; charset=utf-8")]
     media_type: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -63,9 +60,6 @@ pub struct HistoryArgs {
     /// List messages that the node has received but not yet delivered
     #[arg(long)]
     pending: bool,
-    /// Print the JSON of each message, one per line
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -87,7 +81,7 @@ struct MessagePage {
 }
 
 pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
-    let SayArgs { text, ordered, wait, media_type, json, connection } = arguments;
+    let SayArgs { text, ordered, wait, media_type, connection } = arguments;
     let wait = wait.or(ordered.then_some(WAIT));
     let mut client = connection.client().await?;
     client.time_limit += Duration::try_from_secs_f64(wait.unwrap_or_default()).unwrap_or_default();
@@ -101,7 +95,7 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     let response = client.success(request.send_body(body)).await?;
     let delivered = response.status() == StatusCode::CREATED;
     let said: Verbatim<AcceptedMessage> = client.parse(&collect(response).await?)?;
-    screen.line(&if json { said.json.to_string() } else { printable(&said.read.id) })?;
+    screen.show(&said.json, &printable(&said.read.id))?;
     if !delivered && wait.is_some() {
         return Err(CommandError::Failed(
             "the message is stored on the node but not delivered yet; `gossip-cdn message history --pending` lists it".into(),
@@ -117,13 +111,13 @@ fn standard_input() -> Result<Vec<u8>, CommandError> {
 }
 
 pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome {
-    let HistoryArgs { follow, mut after, pending, json, connection } = arguments;
+    let HistoryArgs { follow, mut after, pending, connection } = arguments;
     let client = connection.client().await?;
     loop {
         let query = [("limit", Some(PAGE.to_string())), ("status", pending.then(|| "pending".into())), ("after", after.clone())];
         let page: MessagePage = client.json(&with_query("/messages", &query)).await?;
         for message in &page.messages {
-            show(screen, message, json)?;
+            show(screen, message)?;
         }
         let last = page.messages.last().and_then(|message| message.read.cursor.clone());
         after = page.next.clone().or(last).or(after);
@@ -137,7 +131,7 @@ pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome 
     let mut cursor = after.unwrap_or_else(|| "0".to_owned());
     loop {
         // Keep trying, because the node may come back.
-        if let Err(error) = follow_from(screen, &client, &mut cursor, json).await {
+        if let Err(error) = follow_from(screen, &client, &mut cursor).await {
             if !matches!(error, CommandError::Unreachable(_) | CommandError::Failed(_)) {
                 return Err(error);
             }
@@ -148,25 +142,22 @@ pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome 
 }
 
 /// Shows events until the stream ends; `cursor` names the last one shown.
-async fn follow_from(screen: &Screen, client: &Client, cursor: &mut String, json: bool) -> Result<(), CommandError> {
+async fn follow_from(screen: &Screen, client: &Client, cursor: &mut String) -> Result<(), CommandError> {
     let mut stream = EventReader::open(client, "/messages/stream", Some(cursor)).await?;
     while let Some(event) = stream.next().await? {
         if let ("message", Some(id)) = (event.name.as_str(), event.id) {
-            show(screen, &client.parse(event.data.as_bytes())?, json)?;
+            show(screen, &client.parse(event.data.as_bytes())?)?;
             *cursor = id;
         }
     }
     Ok(())
 }
 
-fn show(screen: &Screen, message: &Verbatim<MessageResponse>, json: bool) -> Result<(), CommandError> {
-    if json {
-        return screen.line(&message.json.to_string());
-    }
+fn show(screen: &Screen, message: &Verbatim<MessageResponse>) -> Result<(), CommandError> {
     let MessageResponse { taken, media_type, body, encoding, sent, .. } = &message.read;
     let number = taken.number.map(|number| format!("#{number} ")).unwrap_or_default();
     let encoding = encoding.as_ref().map(|encoding| format!("({media_type} in {encoding}) ")).unwrap_or_default();
-    screen.line(&printable(&format!("{sent}  {}  {number}{encoding}{body}", taken.sender)))
+    screen.show(&message.json, &printable(&format!("{sent}  {}  {number}{encoding}{body}", taken.sender)))
 }
 
 pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {

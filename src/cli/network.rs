@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::address::NodeUrl;
 use super::client::Client;
 use super::error::{CommandError, Tally};
+use super::files::remove::delete;
 use super::health;
-use super::list::delete;
 use super::screen::{Screen, is_watched, printable, table};
 use super::{Connection, Outcome};
 
@@ -51,9 +51,6 @@ pub struct StatusArgs {
     /// Show every value and counter
     #[arg(long)]
     all: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -77,9 +74,6 @@ pub struct MembersArgs {
     /// Refresh every second, until interrupted
     #[arg(long)]
     watch: bool,
-    /// Print JSON; with --watch, one line per second
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -125,7 +119,7 @@ pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
                 .is_some_and(|name| BRIEF.contains(&name.as_str()) || name.starts_with("data.") || is_of_origin(name) || is_of_disk(name))
         });
     }
-    screen.raw(&if arguments.json { format!("{status}\n") } else { table(&rows) })?;
+    screen.show(&status, &table(&rows))?;
     Ok(Tally::default())
 }
 
@@ -165,7 +159,7 @@ fn flatten(name: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
 }
 
 pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome {
-    let MembersArgs { all, watch, json, connection } = arguments;
+    let MembersArgs { all, watch, connection } = arguments;
     let client = connection.admin().await?;
     let mut every = tokio::time::interval(WATCH);
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -177,7 +171,7 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
                 found.retain(|named| all || !named.member.replaced);
                 reached = true;
                 let clear = if watch && is_watched() { CLEAR } else { "" };
-                screen.raw(&if json { format!("{}\n", json!({ "members": found })) } else { format!("{clear}{}", rows(found)) })?;
+                screen.show(&json!({ "members": found }), &format!("{clear}{}", rows(found)))?;
             }
             // Keep watching, because the node may come back.
             Err(error @ CommandError::Unreachable(_)) if watch && reached => screen.note(&error.to_string()),

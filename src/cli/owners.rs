@@ -12,6 +12,7 @@ use gossip_cdn_schema::access::{AccessKeysResponse, KeyState};
 use gossip_cdn_schema::members::{InvitationResponse, MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::secrets::SECRETS;
 use gossip_cdn_schema::time::Span;
+use serde_json::json;
 
 use super::address::NodeUrl;
 use super::error::{CommandError, Tally};
@@ -104,7 +105,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let answer: InvitationResponse = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     let invitation = printable(&answer.invitation);
     // `echo` is built into the shell, so the invitation does not appear in the process list.
-    screen.line(&format!("echo {invitation} | gossip-cdn node --join -"))?;
+    screen.show(&json!(answer), &format!("echo {invitation} | gossip-cdn node --join -"))?;
     screen.note(&format!(
         "Run this command on {place} before {}; --data chooses the data folder. For a service or a container, set \
          GOSSIP_CDN_JOIN to the word after `echo` instead. A node that has joined stays a member until \

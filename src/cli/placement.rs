@@ -9,6 +9,7 @@ use gossip_cdn_model::layout::code::Code;
 use gossip_cdn_schema::placement::{CapacityResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
+use serde_json::json;
 
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
@@ -28,9 +29,6 @@ pub struct SettingsArgs {
     /// its data is re-replicated
     #[arg(value_name = "NAME=VALUE", value_parser = setting)]
     changes: Vec<(&'static str, Option<String>)>,
-    /// Print JSON, which also shows the space that each node offers
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -63,16 +61,12 @@ async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Ver
     client.change(Method::POST, &with_query("/-/placement", query)).await
 }
 
-pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, json, connection }: SettingsArgs) -> Outcome {
+pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, connection }: SettingsArgs) -> Outcome {
     let client = connection.admin().await?;
     let shown = if changes.is_empty() { client.json("/-/placement").await? } else { change(&client, &changes).await? };
     let away = humantime::format_duration(Duration::from_secs(shown.read.away.into()));
     let code = printable(shown.read.code.as_deref().unwrap_or("off"));
-    screen.line(&if json {
-        shown.json.to_string()
-    } else {
-        format!("copies={}\ncode={code}\naway={away}", printable(&shown.read.copies))
-    })?;
+    screen.show(&shown.json, &format!("copies={}\ncode={code}\naway={away}", printable(&shown.read.copies)))?;
     if changes.iter().any(|(name, _)| *name == "code") {
         screen.note("The nodes now convert the files. `gossip-cdn status` shows what is left as data.converting_bytes.");
     }
@@ -111,8 +105,10 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
         )));
     }
     match unfinished(&shown) {
-        None => screen.line(&format!("{} holds no more copies, and can be shut down", client.node))?,
-        Some(uploads) if force => screen.line(&format!("{} holds no more copies, but shutting it down ends {uploads}", client.node))?,
+        None => screen.show(&json!(shown), &format!("{} holds no more copies, and can be shut down", client.node))?,
+        Some(uploads) if force => {
+            screen.show(&json!(shown), &format!("{} holds no more copies, but shutting it down ends {uploads}", client.node))?
+        }
         // An upload has begun just before the drain.
         Some(_) => check_uploads(&shown)?,
     }

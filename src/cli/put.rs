@@ -53,7 +53,7 @@ pub struct PutArgs {
     paths: Vec<PathBuf>,
     /// Upload into this folder of a bucket, and print one link. Files keep their paths relative to the given folders,
     /// and only changed files are sent
-    #[arg(long, value_name = "BUCKET[/FOLDER]", conflicts_with = "json")]
+    #[arg(long, value_name = "BUCKET[/FOLDER]")]
     to: Option<KeyRef>,
     /// With --to: afterwards delete the files in that folder of the bucket that were not among the given ones
     #[arg(long, requires = "to")]
@@ -79,9 +79,6 @@ pub struct PutArgs {
     /// Also upload hidden files and folders, whose names begin with a dot, such as .env and .git
     #[arg(long)]
     hidden: bool,
-    /// Print one JSON description per line instead of links
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -143,7 +140,7 @@ struct UploadOrder {
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
-    let PutArgs { paths, to, delete, no_thumbnails, public, expires, copies, timeout, name, hidden, json, connection } = arguments;
+    let PutArgs { paths, to, delete, no_thumbnails, public, expires, copies, timeout, name, hidden, connection } = arguments;
     if name.is_some() && (paths.len() != 1 || paths[0].is_dir()) {
         return Err(CommandError::Usage("--name works with exactly one file".into()));
     }
@@ -170,7 +167,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
     };
     let sources = paths.iter().flat_map(|path| sources(path, name.as_deref(), &wanted));
     let tally = match &order.to {
-        None => upload_each(screen, &client, &order, sources, json).await?,
+        None => upload_each(screen, &client, &order, sources).await?,
         Some(to) => {
             let (sources, is_one_file) = (sources.collect::<Result<_, _>>()?, paths.len() == 1 && !paths[0].is_dir());
             FolderUpload { to, sources, is_one_file, deletes: delete, has_hidden: hidden }.run(screen, &client, &order).await?
@@ -188,7 +185,6 @@ async fn upload_each(
     client: &Client,
     order: &UploadOrder,
     sources: impl Iterator<Item = Result<UploadSource, CommandError>>,
-    json: bool,
 ) -> Outcome {
     // If the node is unreachable, no further upload starts. Those in progress are still reported.
     let reachable = Cell::new(true);
@@ -200,9 +196,8 @@ async fn upload_each(
             Ok(Done { path, stored, raw }) => {
                 let link = printable(&stored.url);
                 match path {
-                    _ if json => screen.line(&raw.to_string())?,
-                    Some(path) if is_watched() => screen.line(&format!("{link}  {}", printable(&path)))?,
-                    Some(_) | None => screen.line(&link)?,
+                    Some(path) if is_watched() => screen.show(&raw, &format!("{link}  {}", printable(&path)))?,
+                    Some(_) | None => screen.show(&raw, &link)?,
                 }
                 expiry = expiry.or_else(|| stored.until.clone());
                 if let Some(missing) = stored.lacks_copies(order) {

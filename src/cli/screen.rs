@@ -3,6 +3,7 @@
 //! 1. Standard output carries only links, data and tables, so that it can be piped.
 //! 2. Progress bars appear only on a terminal, on standard error, and never garble a line of output.
 //! 3. Control characters in untrusted text, especially file names, never reach a terminal.
+//! 4. Each result has a form for people and one in JSON, so `--json` works on every command.
 
 pub(crate) mod blobs;
 
@@ -24,19 +25,24 @@ const SPINNER: &str = "{msg:30!} {bytes:>11} {binary_bytes_per_sec:>13} {spinner
 #[derive(Debug)]
 pub(crate) struct Screen {
     bars: Option<MultiProgress>,
+    /// Whether results are printed as JSON, one value on each line.
+    pub(crate) is_json: bool,
 }
 
 impl Screen {
-    pub(crate) fn new() -> Self {
-        Self { bars: io::stderr().is_terminal().then(MultiProgress::new) }
+    pub(crate) fn new(is_json: bool) -> Self {
+        Self { bars: io::stderr().is_terminal().then(MultiProgress::new), is_json }
     }
 
-    /// Writes a line of results.
-    pub(crate) fn line(&self, text: &str) -> Result<(), CommandError> {
-        self.raw(&format!("{text}\n"))
+    /// Writes a result in the form that the user has asked for, and ends its last line.
+    pub(crate) fn show(&self, json: &Value, text: &str) -> Result<(), CommandError> {
+        if self.is_json {
+            return self.raw(&format!("{json}\n"));
+        }
+        self.raw(&String::from_iter(text.lines().flat_map(|line| [line, "\n"])))
     }
 
-    /// Writes results as they are.
+    /// Writes a part of a result that already has the right form.
     pub(crate) fn raw(&self, text: &str) -> Result<(), CommandError> {
         let write = || {
             let mut output = io::stdout().lock();

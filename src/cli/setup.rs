@@ -6,6 +6,7 @@ use awc::http::Method;
 use clap::Args;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::setup::{AppliedResponse, Setup};
+use serde_json::json;
 
 use super::client::collect;
 use super::credentials::environment::variable;
@@ -44,7 +45,7 @@ pub(crate) async fn apply(screen: &Screen, ApplyArgs { file, prune, dry_run, con
     let client = connection.admin().await?;
     let send = || client.write(Method::PUT, &format!("/-/setup?prune={prune}&dry_run={dry_run}")).send_json(&setup);
     let AppliedResponse { changes } = client.parse(&collect(client.persist(send).await?).await?)?;
-    changes.iter().try_for_each(|line| screen.line(&printable(line)))?;
+    screen.show(&json!({ "changes": changes }), &String::from_iter(changes.iter().map(|line| printable(line) + "\n")))?;
     screen.note(&match changes.len() {
         0 => "the network matches the file".to_owned(),
         count => format!("{} {}", if dry_run { "would make" } else { "made" }, counted(count, "change")),
@@ -55,5 +56,5 @@ pub(crate) async fn apply(screen: &Screen, ApplyArgs { file, prune, dry_run, con
 pub(crate) async fn export(screen: &Screen, ExportArgs { connection }: ExportArgs) -> Outcome {
     let setup: Setup = connection.admin().await?.json("/-/setup").await?;
     let text = toml::to_string(&setup).map_err(|error| CommandError::Failed(format!("cannot write the setup as TOML: {error}")))?;
-    screen.raw(&text).map(|()| Tally::default())
+    screen.show(&json!(setup), &text).map(|()| Tally::default())
 }

@@ -1,30 +1,34 @@
-//! The commands that create and revoke shared links: `share` and `unshare`.
+//! The commands that create and revoke shared links: `share` and `share revoke`.
 
 use std::net::IpAddr;
 use std::str::FromStr;
 
 use awc::http::{Method, Uri};
-use clap::Args;
+use clap::{Args, Subcommand};
 use gossip_cdn_model::BlobId;
 use gossip_cdn_model::grant::link::SignedLink;
 use gossip_cdn_schema::access::ShareResponse;
 use gossip_cdn_schema::keys;
 use gossip_cdn_schema::time::Span;
 use percent_encoding::percent_decode_str;
+use serde_json::json;
 
 use super::address::{BlobRef, share_token, split_link};
 use super::bucket::KeyRef;
 use super::client::{Client, with_query};
-use super::error::Tally;
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, printable};
 use super::{Connection, Outcome};
 
 /// Arguments of `share`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct ShareArgs {
+    #[command(subcommand)]
+    command: Option<ShareCommand>,
     /// Id or link of a blob, or the link or path of a file or folder in a bucket; a folder ends in /
-    #[arg(value_name = "ID|LINK|BUCKET/KEY")]
-    target: Target,
+    #[arg(value_name = "ID|LINK|BUCKET/KEY", required = true)]
+    target: Option<Target>,
     /// How long the link is valid, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "7d")]
     span: Span,
@@ -32,9 +36,16 @@ pub struct ShareArgs {
     connection: Connection,
 }
 
-/// Arguments of `unshare`.
+#[derive(Debug, Subcommand)]
+enum ShareCommand {
+    /// Revoke a shared link on all your nodes
+    #[command(after_help = "Example: gossip-cdn share revoke 'https://files.example.org/photos/2026/?share=TOKEN'")]
+    Revoke(RevokeArgs),
+}
+
+/// Arguments of `share revoke`.
 #[derive(Debug, Args)]
-pub struct UnshareArgs {
+struct RevokeArgs {
     /// The shared link
     #[arg(value_name = "LINK", value_parser = token)]
     token: String,
@@ -69,7 +80,15 @@ fn token(link: &str) -> Result<String, &'static str> {
     token.map(str::to_owned).ok_or("expected a complete shared link, including its ?share= parameter")
 }
 
-pub(crate) async fn share(screen: &Screen, ShareArgs { target, span, connection }: ShareArgs) -> Outcome {
+pub(crate) async fn run(screen: &Screen, ShareArgs { command, target, span, connection }: ShareArgs) -> Outcome {
+    match (command, target) {
+        (Some(ShareCommand::Revoke(arguments)), _) => revoke(screen, arguments).await,
+        (None, Some(target)) => share(screen, target, span, connection).await,
+        (None, None) => Err(CommandError::Usage("name the file or folder to share".into())),
+    }
+}
+
+async fn share(screen: &Screen, target: Target, span: Span, connection: Connection) -> Outcome {
     let mut query = match &target {
         Target::Blob(blob) => vec![("blob", Some(blob.to_string()))],
         Target::InBucket(KeyRef { bucket, key }) => vec![("bucket", Some(bucket.clone())), ("key", Some(key.clone()))],
@@ -78,10 +97,10 @@ pub(crate) async fn share(screen: &Screen, ShareArgs { target, span, connection 
     let client = connection.client().await?;
     let answer: ShareResponse = client.change(Method::POST, &with_query("/shares", &query)).await?;
     let link = for_others(printable(&answer.url), &printable(&answer.node));
-    screen.line(&link)?;
-    screen.note(&format!("The link opens without a key until {}. To revoke it: gossip-cdn unshare LINK", printable(&answer.until)));
+    screen.show(&json!({ "url": link, "until": answer.until }), &link)?;
+    screen.note(&format!("The link opens without a key until {}. To revoke it: gossip-cdn share revoke LINK", printable(&answer.until)));
     if is_empty_folder(&client, &target).await {
-        screen.note("The folder has no files, so the link shows nothing yet. If you expected some, check its name with `bucket ls`.");
+        screen.note("The folder has no files, so the link shows nothing yet. If you expected some, check its name with `gossip-cdn ls`.");
     }
     if is_local(&link) {
         screen.note("The link has a loopback address, so it works only on this machine. Start the node with --public-url to change that.");
@@ -99,7 +118,7 @@ async fn is_empty_folder(client: &Client, target: &Target) -> bool {
         && matches!(folder.pages(false).next(client).await, Ok(Some(page)) if page.read.objects.is_empty() && page.read.folders.is_empty())
 }
 
-pub(crate) async fn unshare(screen: &Screen, UnshareArgs { token, connection }: UnshareArgs) -> Outcome {
+async fn revoke(screen: &Screen, RevokeArgs { token, connection }: RevokeArgs) -> Outcome {
     let client = connection.admin().await?;
     client.success(client.write(Method::DELETE, &format!("/shares/{token}")).send()).await?;
     screen.note("The link is revoked. Other links to the same file or folder still work.");

@@ -14,6 +14,7 @@ use clap::{Args, Subcommand};
 use gossip_cdn_model::bucket::site::{FileSource, Preset, SiteSettings};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse};
+use serde_json::json;
 
 use crate::bucket::{links, make, name};
 use crate::client::{Client, collect, with_query};
@@ -32,7 +33,7 @@ pub enum SiteCommand {
     Create(CreateArgs),
     /// List the host names of all sites
     #[command(after_help = "Example: gossip-cdn site ls")]
-    Ls(LsArgs),
+    Ls(Connection),
     /// Print a site as a file that `apply` takes
     #[command(after_help = "Example: gossip-cdn site show blog > blog.toml")]
     Show(ShowArgs),
@@ -56,6 +57,20 @@ pub enum SiteCommand {
     /// Make an earlier release of a site live again
     #[command(after_help = "Example: gossip-cdn site rollback blog")]
     Rollback(releases::RollbackArgs),
+    /// Remove URLs from the cache in front of an origin, on all your nodes; see `gossip-cdn site create`
+    #[command(after_help = "Example: gossip-cdn site purge https://www.example.org/index.html\n         \
+                            gossip-cdn site purge https://www.example.org/news/ --prefix\n         \
+                            gossip-cdn site purge https://www.example.org --group prices")]
+    Purge(purge::PurgeArgs),
+    /// Follow the requests for a site or a bucket at all nodes; press Ctrl-C to stop
+    #[command(after_help = "Example: gossip-cdn site tail www --status 5xx")]
+    Tail(tail::TailArgs),
+    /// Write the requests for a site or a bucket into another bucket
+    #[command(subcommand, after_help = "Example: gossip-cdn site access-log set www --to logs")]
+    AccessLog(access_logs::AccessLogCommand),
+    /// Let the nodes be the name servers of a domain, and send visitors to a near and healthy one
+    #[command(subcommand, after_help = "Example: gossip-cdn site dns set cdn.example.org --ns ns1.example.org,ns2.example.org")]
+    Dns(dns::DnsCommand),
 }
 
 /// Arguments of `site rm`.
@@ -93,25 +108,12 @@ pub struct CreateArgs {
     connection: Connection,
 }
 
-/// Arguments of `site ls`.
-#[derive(Debug, Args)]
-pub struct LsArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    connection: Connection,
-}
-
 /// Arguments of `site show` and `site releases`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
     /// The name of the site, which is also that of its bucket
     #[arg(value_name = "SITE", value_parser = name)]
     site: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -151,9 +153,6 @@ pub struct ExplainArgs {
     /// A header of the request; may be given several times
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
     headers: Vec<String>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -180,6 +179,10 @@ pub(crate) async fn run(screen: &Screen, command: SiteCommand) -> Outcome {
             screen.note(&format!("the site is removed; its bucket stays until `gossip-cdn bucket rm -r {site}`"));
             Ok(report_rollout(screen, &rollout))
         }
+        SiteCommand::Purge(arguments) => purge::run(screen, arguments).await,
+        SiteCommand::Tail(arguments) => tail::run(screen, arguments).await,
+        SiteCommand::AccessLog(command) => access_logs::run(screen, command).await,
+        SiteCommand::Dns(command) => dns::run(screen, command).await,
         SiteCommand::Releases(arguments) => releases::releases(screen, arguments).await,
         SiteCommand::Rollback(arguments) => releases::rollback(screen, arguments).await,
     }
@@ -217,7 +220,8 @@ async fn apply(screen: &Screen, ApplyArgs { site, file, connection }: ApplyArgs)
 
 async fn report_stored(screen: &Screen, client: &Client, site: &str, rollout: &RolloutResponse) -> Outcome {
     screen.note(&format!("the site {site} is served by {}", counted(rollout.confirmed, "node")));
-    links(client, &make(client, site, None).await?, None).iter().try_for_each(|link| screen.line(link))?;
+    let links = links(client, &make(client, site, None).await?, None);
+    screen.show(&json!({ "urls": links, "rollout": rollout }), &links.join("\n"))?;
     Ok(report_rollout(screen, rollout))
 }
 
@@ -238,36 +242,35 @@ fn report_rollout(screen: &Screen, RolloutResponse { pending, absent, hidden, ..
     tally
 }
 
-async fn list(screen: &Screen, LsArgs { json, connection }: LsArgs) -> Outcome {
+async fn list(screen: &Screen, connection: Connection) -> Outcome {
     let listed: Verbatim<SitesResponse> = connection.client().await?.json("/-/sites").await?;
     let mut rows = vec![["NAME", "SITE", "SERVES"].map(str::to_owned).to_vec()];
     for SiteResponse { name, site, redirects_to, bucket, origin } in listed.read.sites {
         let sources = [redirects_to.map(|to| format!("a redirect to {to}")), bucket.map(|_| "its files".to_owned()), origin];
         rows.push(vec![name, site, Vec::from_iter(sources.into_iter().flatten()).join(", ")]);
     }
-    screen.raw(&if json { format!("{}\n", listed.json) } else { table(&rows) }).map(|()| Tally::default())
+    screen.show(&listed.json, &table(&rows)).map(|()| Tally::default())
 }
 
-async fn show(screen: &Screen, ShowArgs { site, json, connection }: ShowArgs) -> Outcome {
+async fn show(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outcome {
     let client = connection.admin().await?;
-    let accepted = if json { "application/json" } else { "application/toml" };
+    let accepted = if screen.is_json { "application/json" } else { "application/toml" };
     let response = client.persist(|| client.read(&path_of(&site)).insert_header((header::ACCEPT, accepted)).send()).await?;
-    String::from_utf8_lossy(&collect(response).await?).lines().try_for_each(|line| screen.line(&printable(line)))?;
+    String::from_utf8_lossy(&collect(response).await?).lines().try_for_each(|line| screen.raw(&(printable(line) + "\n")))?;
     Ok(Tally::default())
 }
 
-async fn explain(screen: &Screen, ExplainArgs { url, headers, json, connection }: ExplainArgs) -> Outcome {
+async fn explain(screen: &Screen, ExplainArgs { url, headers, connection }: ExplainArgs) -> Outcome {
     let client = connection.admin().await?;
     let response = client.success(client.write(Method::POST, "/-/explain").send_json(&ExplainRequest { url, headers })).await?;
     let said: Verbatim<ExplainResponse> = client.parse(&collect(response).await?)?;
-    if json {
-        return screen.line(&said.json.to_string()).map(|()| Tally::default());
-    }
+    let mut text = String::new();
     let ExplainResponse { site, rules, access, source, caching } = said.read;
     for (heading, lines) in [("site", vec![site]), ("matches", rules), ("needs", access), ("source", vec![source]), ("cache", caching)] {
         for (at, line) in lines.iter().enumerate() {
-            screen.line(&format!("{:9}{}", if at == 0 { heading } else { "" }, printable(line)))?;
+            text += &format!("{:9}{}\n", if at == 0 { heading } else { "" }, printable(line));
         }
     }
+    screen.show(&said.json, &text)?;
     Ok(Tally::default())
 }

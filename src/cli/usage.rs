@@ -9,32 +9,44 @@ mod reference;
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, Error};
+use clap::{Arg, ArgAction, ArgMatches, Command, Error, Subcommand as _};
 
 pub use self::reference::{reference, write_manual};
+use crate::ClientCommand;
 
 /// The headings of the overview, and the commands under each.
-const HEADINGS: [(&str, &[&str]); 8] = [
+const HEADINGS: [(&str, &[&str]); 6] = [
     ("Servers", &["demo", "node", "bootstrap"]),
-    ("Files", &["put", "get", "ls", "rm", "share", "unshare", "bucket", "blob"]),
-    ("Web sites and caches", &["publish", "site", "purge", "dns"]),
-    ("Traffic", &["traffic", "tail", "access-log"]),
-    ("Access", &["login", "logout", "key", "secret", "invite"]),
-    ("Setup", &["import", "apply", "export", "webhook"]),
-    ("Operation", &["doctor", "status", "ready", "member", "disk", "data", "backup", "restore"]),
+    ("Files", &["put", "get", "ls", "cp", "mv", "rm", "du", "share"]),
+    ("Web sites and caches", &["publish", "site", "traffic"]),
+    ("Setup", &["bucket", "key", "import", "setup"]),
+    ("Operation", &["doctor", "status", "member", "disk", "data", "backup", "restore"]),
     ("Other commands", &["message", "completions"]),
 ];
 
 /// The unlisted short forms, and the commands that they stand for.
-const SHORT_FORMS: [(&str, [&str; 2]); 16] = [
+const SHORT_FORMS: [(&str, [&str; 2]); 29] = [
+    ("unshare", ["share", "revoke"]),
+    ("login", ["key", "login"]),
+    ("logout", ["key", "logout"]),
+    ("apply", ["setup", "apply"]),
+    ("export", ["setup", "export"]),
+    ("webhook", ["bucket", "webhook"]),
+    ("purge", ["site", "purge"]),
+    ("tail", ["site", "tail"]),
+    ("access-log", ["site", "access-log"]),
+    ("dns", ["site", "dns"]),
     ("releases", ["site", "releases"]),
     ("rollback", ["site", "rollback"]),
-    ("versions", ["blob", "versions"]),
-    ("holders", ["blob", "holders"]),
+    ("versions", ["data", "versions"]),
+    ("holders", ["data", "holders"]),
     ("say", ["message", "say"]),
     ("history", ["message", "history"]),
     ("adopt-history", ["message", "adopt"]),
     ("members", ["member", "ls"]),
+    ("ready", ["member", "ready"]),
+    ("secret", ["member", "secret"]),
+    ("invite", ["member", "invite"]),
     ("introduce", ["member", "introduce"]),
     ("drain", ["member", "drain"]),
     ("forget", ["member", "forget"]),
@@ -46,13 +58,23 @@ const SHORT_FORMS: [(&str, [&str; 2]); 16] = [
 ];
 
 /// The commands and aliases that delete, revoke or replace something, in any group.
-const DESTRUCTIVE: &[&str] = &[
-    "adopt", "delete", "drain", "expel", "forget", "logout", "purge", "recover", "restore", "revoke", "rm", "rollback", "salvage",
-    "unshare",
-];
+const DESTRUCTIVE: &[&str] =
+    &["adopt", "delete", "drain", "expel", "forget", "logout", "mv", "purge", "recover", "restore", "revoke", "rm", "rollback", "salvage"];
 
 /// What other tools call our commands.
 const SYNONYMS: [(&str, &str); 3] = [("deploy", "publish"), ("serve", "node"), ("server", "node")];
+
+/// Gives every client command the flag `--json`.
+pub fn with_json(root: Command) -> Command {
+    let flag = Arg::new("json").long("json").action(ArgAction::SetTrue).global(true).help_heading("Output");
+    let flag = flag.help("Print the results as JSON, one value on each line");
+    root.mut_subcommands(|command| if ClientCommand::has_subcommand(command.get_name()) { command.arg(&flag) } else { command })
+}
+
+/// Whether a client command has got `--json`.
+pub fn wants_json(root: &ArgMatches) -> bool {
+    root.subcommand().is_some_and(|(_, command)| command.get_flag("json"))
+}
 
 /// Makes the help of the top-level command list its subcommands under headings, which clap cannot do itself.
 pub fn with_headings(root: Command) -> Command {
@@ -84,9 +106,6 @@ pub fn expand(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(name) = arguments.get(at) else { return arguments };
     if let Some((_, words)) = SHORT_FORMS.iter().find(|(short, _)| name == short) {
         arguments.splice(at..=at, words.map(OsString::from));
-    } else if name == "restore" && arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--at")) {
-        // With a time, `restore` means a bucket's folder, and not a node's.
-        arguments.insert(at, "bucket".into());
     }
     arguments
 }
@@ -110,13 +129,10 @@ pub fn with_safe_tip(mut error: Error) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use clap::Subcommand as _;
-
     use super::*;
-    use crate::ClientCommand;
 
     fn root() -> Command {
-        ClientCommand::augment_subcommands(Command::new("gossip-cdn"))
+        with_json(ClientCommand::augment_subcommands(Command::new("gossip-cdn")))
     }
 
     fn expanded(line: &str) -> Vec<OsString> {
@@ -136,7 +152,6 @@ mod tests {
     fn only_the_name_of_the_command_is_rewritten() {
         assert_eq!(expanded("x members --watch"), ["x", "member", "ls", "--watch"]);
         assert_eq!(expanded("x help say"), ["x", "help", "message", "say"]);
-        assert_eq!(expanded("x restore a --at=1h"), ["x", "bucket", "restore", "a", "--at=1h"]);
         assert_eq!(expanded("x put history"), ["x", "put", "history"]);
         assert_eq!(expanded("x"), ["x"]);
     }

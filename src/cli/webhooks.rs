@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::setup::webhooks::{StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse};
+use serde_json::json;
 
 use super::client::collect;
 use super::error::{CommandError, Tally};
@@ -15,24 +16,24 @@ use super::{Connection, Outcome};
 
 /// The subcommands of `webhook`.
 #[derive(Debug, Subcommand)]
-pub enum WebhookCommand {
+pub(crate) enum WebhookCommand {
     /// Add or change a webhook; prints its ARN, and the secret with which its requests are signed
-    #[command(after_help = "Example: gossip-cdn webhook set thumbnails https://app.example.org/events --token-file token.txt")]
+    #[command(after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events --token-file token.txt")]
     Set(SetArgs),
     /// List the webhooks, and how many events wait for each
-    #[command(after_help = "Example: gossip-cdn webhook ls")]
-    Ls(LsArgs),
+    #[command(after_help = "Example: gossip-cdn bucket webhook ls")]
+    Ls(Connection),
     /// Remove a webhook that no bucket uses, and the events that wait for it
-    #[command(after_help = "Example: gossip-cdn webhook rm thumbnails")]
+    #[command(after_help = "Example: gossip-cdn bucket webhook rm thumbnails")]
     Rm(NameArgs),
     /// Set the number of dropped events to zero, after you have dealt with the loss
-    #[command(after_help = "Example: gossip-cdn webhook reset thumbnails")]
+    #[command(after_help = "Example: gossip-cdn bucket webhook reset thumbnails")]
     Reset(NameArgs),
 }
 
 /// Arguments of `webhook set`.
 #[derive(Debug, Args)]
-pub struct SetArgs {
+pub(crate) struct SetArgs {
     /// Name of the webhook
     name: String,
     /// Where the nodes post the events
@@ -47,19 +48,9 @@ pub struct SetArgs {
     connection: Connection,
 }
 
-/// Arguments of `webhook ls`.
-#[derive(Debug, Args)]
-pub struct LsArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    connection: Connection,
-}
-
 /// Arguments of `webhook rm` and `webhook reset`.
 #[derive(Debug, Args)]
-pub struct NameArgs {
+pub(crate) struct NameArgs {
     /// Name of the webhook
     name: String,
     #[command(flatten)]
@@ -91,14 +82,15 @@ async fn set(screen: &Screen, SetArgs { name, url, token_file, max_waiting, conn
     let client = connection.admin().await?;
     let response = client.persist(|| client.write(Method::PUT, &path_of(&name)).send_json(&request)).await?;
     let StoredWebhookResponse { arn, secret } = client.parse(&collect(response).await?)?;
-    screen.line(&format!("WEBHOOK_ARN={}\nWEBHOOK_SECRET={}", printable(&arn), printable(&secret)))
+    screen
+        .show(&json!({ "arn": arn, "secret": secret }), &format!("WEBHOOK_ARN={}\nWEBHOOK_SECRET={}", printable(&arn), printable(&secret)))
 }
 
-async fn list(screen: &Screen, LsArgs { json, connection }: LsArgs) -> Result<(), CommandError> {
+async fn list(screen: &Screen, connection: Connection) -> Result<(), CommandError> {
     let listed: Verbatim<WebhooksResponse> = connection.admin().await?.json("/-/webhooks").await?;
     let mut rows = vec![["NAME", "WAITING", "DELAY", "DROPPED", "ERROR"].map(String::from).to_vec()];
     for WebhookResponse { name, waiting, delay_seconds, dropped, error, .. } in listed.read.webhooks {
         rows.push(vec![name, waiting.to_string(), format!("{delay_seconds}s"), dropped.to_string(), error.unwrap_or_default()]);
     }
-    screen.raw(&if json { format!("{}\n", listed.json) } else { table(&rows) })
+    screen.show(&listed.json, &table(&rows))
 }

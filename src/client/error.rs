@@ -49,6 +49,21 @@ impl Error {
         }
     }
 
+    /// The same error, with what it concerns before its text.
+    #[must_use]
+    pub fn about(mut self, subject: &str) -> Self {
+        if let Self::Usage(text)
+        | Self::NotFound(text)
+        | Self::Conflict(text)
+        | Self::Denied(text)
+        | Self::Undecided(text)
+        | Self::Failed(text) = &mut self
+        {
+            *text = format!("{subject}: {text}");
+        }
+        self
+    }
+
     /// A request that got no answer.
     pub fn of_send(node: &NodeUrl, error: &SendRequestError) -> Self {
         if let SendRequestError::Url(url) = error {

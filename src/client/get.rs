@@ -128,7 +128,7 @@ impl WantedBlob {
         let entry = listing.versions.into_iter().find(|entry| entry.version == version);
         let entry = entry.ok_or_else(|| Error::NotFound(format!("version {version} of blob {} was replaced or never existed", blob.id)))?;
         if entry.deleted {
-            return Err(Error::NotFound(format!("{} is deleted; `gossip-cdn blob versions {}` lists its versions", blob.id, blob.id)));
+            return Err(Error::NotFound(format!("{} is deleted; `gossip-cdn data versions {}` lists its versions", blob.id, blob.id)));
         }
         let extent = if entry.blocks.is_empty() {
             entry.blake3.zip(entry.size).map(|(hash, size)| Block { hash, size }.into())

@@ -1,7 +1,7 @@
 """Puts one of three clocks 400 days ahead or behind, and checks that no answer changes.
 
 The clock is wrong for three seconds or from the node's start, at the coordinator or at another node. Dates, the ends of
-locks and expiry must stay within five seconds of the truth, and `restore --at` must be right. No upload or key may
+locks and expiry must stay within five seconds of the truth, and `bucket restore` must be right. No upload or key may
 end early, and `doctor` must name the node from both others.
 """
 
@@ -108,7 +108,7 @@ class Round:
         node, before_restores = self.others[1], time.time()
         for moment, content in (self.then, b"before"), (before_restores, b"during"):
             time.sleep(1.5)
-            node.output("restore", f"{BUCKET}/{self.folder}", "--at", datetime.fromtimestamp(moment, timezone.utc).isoformat())
+            node.output("bucket", "restore", f"{BUCKET}/{self.folder}", "--at", datetime.fromtimestamp(moment, timezone.utc).isoformat())
             expect(node.client().s3("GET", f"{self.folder}/changed").body == content, f"the restore did not bring {content}")
 
     def check_afterwards(self):

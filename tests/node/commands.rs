@@ -3,6 +3,7 @@
 pub(crate) mod cli;
 mod cli_access;
 mod cli_buckets;
+mod cli_files;
 mod cli_messages;
 mod demo;
 mod library;

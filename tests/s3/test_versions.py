@@ -1,4 +1,4 @@
-"""Versioning, object lock, lifecycle rules and `restore --at`, as clients see them."""
+"""Versioning, object lock, lifecycle rules and `bucket restore`, as clients see them."""
 
 import os
 import subprocess
@@ -102,9 +102,9 @@ class Versions(WithVersions):
         for key in "in/changed", "in/new", "out":
             self.put(b"later", key)
         self.a.s3.delete_object(Bucket=self.bucket, Key="in/deleted")
-        self.assertIn("restored 2 files, and deleted 1", command(self.c, "restore", f"{self.bucket}/in", "--at", then))
+        self.assertIn("restored 2 files, and deleted 1", command(self.c, "bucket", "restore", f"{self.bucket}/in", "--at", then))
         self.assertEqual([self.read(key) for key in self.keys()], [b"in/changed", b"in/deleted", b"in/same", b"later"])
-        self.assertIn("restored 0 files, and deleted 0", command(self.c, "restore", f"{self.bucket}/in", "--at", then))
+        self.assertIn("restored 0 files, and deleted 0", command(self.c, "bucket", "restore", f"{self.bucket}/in", "--at", then))
 
     def test_a_restore_makes_an_object_public_only_for_a_key_that_may(self):
         self.put(b"public", ACL="public-read")

@@ -1,4 +1,4 @@
-"""Measures `restore --at`, expiry and listings at full size, on three nodes of the release binary. Needs wrk and faketime.
+"""Measures `bucket restore`, expiry and listings at full size, on three nodes of the release binary. Needs wrk and faketime.
 
     tests/s3/run undo.py restore    100,000 objects are overwritten or deleted, and put back
     tests/s3/run undo.py expiry     1,000 of 1,000,000 objects are due
@@ -63,7 +63,7 @@ def restore(a, b, c):
     wait_until("all nodes store the same", lambda: stored(a) == stored(b) == stored(c))
     before, began = stored(a), time.monotonic()
     environment = os.environ | {"GOSSIP_CDN_KEY": ":".join(c.admin_key()), "GOSSIP_CDN_NODE": c.url}
-    subprocess.run([Node.binary, "restore", f"{BUCKET}/files", "--at", then], env=environment, check=True)
+    subprocess.run([Node.binary, "bucket", "restore", f"{BUCKET}/files", "--at", then], env=environment, check=True)
     print(f"{time.monotonic() - began:.1f} s; new bytes of payloads: {[stored(node) - before for node in (a, b, c)]}", flush=True)
     assert each(b, "GET", keys) == {key: content(key) for key in keys}
     print("all objects have their bytes again")

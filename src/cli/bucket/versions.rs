@@ -1,4 +1,4 @@
-//! `bucket set` and `restore --at`: keeps the versions of a bucket's objects, and puts a folder back to an earlier time.
+//! `bucket set` and `bucket restore`: keeps the versions of a bucket's objects, and puts a folder back to an earlier time.
 
 use awc::http::Method;
 use clap::Args;
@@ -7,6 +7,7 @@ use gossip_cdn_schema::plural::counted;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use serde_json::json;
 
 use super::{KeyRef, name, show_or_change};
 use crate::Connection;
@@ -36,7 +37,7 @@ pub(super) struct SetArgs {
     connection: Connection,
 }
 
-/// Arguments of `restore --at`.
+/// Arguments of `bucket restore`.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// Bucket or folder to put back
@@ -61,13 +62,16 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
         ("compression", arguments.compression.map(|is_on| is_on.to_string())),
     ];
     let bucket = show_or_change(screen, arguments.connection, &arguments.bucket, &settings).await?;
-    screen.line(&format!(
-        "keep-versions={} max-retention={} public-uploads={} compression={}",
-        printable(&bucket.keep_versions),
-        printable(&bucket.max_retention),
-        bucket.public_uploads,
-        bucket.compression
-    ))
+    screen.show(
+        &json!(bucket),
+        &format!(
+            "keep-versions={} max-retention={} public-uploads={} compression={}",
+            printable(&bucket.keep_versions),
+            printable(&bucket.max_retention),
+            bucket.public_uploads,
+            bucket.compression
+        ),
+    )
 }
 
 pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, connection }: RestoreArgs) -> Result<(), CommandError> {
@@ -83,5 +87,8 @@ pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, connectio
         deleted += step.deleted;
         after = step.next;
     }
-    screen.line(&format!("back to {at}: restored {}, and deleted {deleted} that did not exist then", counted(restored, "file")))
+    screen.show(
+        &json!({ "at": at.to_string(), "restored": restored, "deleted": deleted }),
+        &format!("back to {at}: restored {}, and deleted {deleted} that did not exist then", counted(restored, "file")),
+    )
 }

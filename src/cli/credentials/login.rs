@@ -16,7 +16,7 @@ use crate::screen::{Screen, printable};
 
 /// Arguments of `login`.
 #[derive(Debug, Args)]
-pub struct LoginArgs {
+pub(crate) struct LoginArgs {
     /// Base URL of the node
     #[arg(value_name = "URL")]
     node: NodeUrl,
@@ -24,7 +24,7 @@ pub struct LoginArgs {
 
 /// Arguments of `logout`.
 #[derive(Debug, Args)]
-pub struct LogoutArgs {
+pub(crate) struct LogoutArgs {
     /// Base URL of the node [default: the node of the last login]
     #[arg(value_name = "URL")]
     node: Option<NodeUrl>,

@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use gossip_cdn_client::get::{Break, describe, holds};
 use gossip_cdn_schema::keys::is_folder;
+use serde_json::json;
 
 use super::into_file;
 use crate::address::BlobRef;
@@ -41,7 +42,7 @@ pub(super) async fn download(
             }
             let blob = BlobRef { node: None, id: object.id, version: None, share: None };
             match file(screen, nodes, &blob, output, object.key.strip_prefix(&prefix).unwrap_or_default()).await {
-                Ok(path) => screen.line(&path.display().to_string())?,
+                Ok(path) => screen.show(&json!({ "path": path.display().to_string() }), &path.display().to_string())?,
                 Err(error @ CommandError::Unreachable(_)) => return Err(error),
                 Err(error) => {
                     screen.note(&format!("{}: {error}", printable(&object.key)));

@@ -48,7 +48,7 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
         "recovered: the live nodes use the new history {}, and accept writes again",
         printable(&answer.history.unwrap_or_default())
     ));
-    if health::print(screen, &client, Listing::Lost, false).await? == 0 {
+    if health::print(screen, &client, Listing::Lost).await? == 0 {
         screen.note("every blob and object that the live nodes know has its content");
     }
     Ok(Tally::default())

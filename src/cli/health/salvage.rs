@@ -5,6 +5,7 @@ use std::time::Duration;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_model::BlobId;
+use serde_json::json;
 
 use super::{FilePages, Listing};
 use crate::address::BlobName;
@@ -54,7 +55,7 @@ impl Salvage<'_> {
         {
             Ok(older) => {
                 self.found += 1;
-                self.screen.raw(&rows([&older]))?;
+                self.screen.show(&json!(older), &rows([&older]))?;
             }
             Err(error @ (CommandError::Unreachable(_) | CommandError::Denied(_))) => return Err(error),
             Err(error) => {

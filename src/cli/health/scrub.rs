@@ -19,15 +19,12 @@ const REPLACED_WITHIN: u32 = 60;
 /// Arguments of `scrub`.
 #[derive(Debug, Args)]
 pub struct ScrubArgs {
-    /// Print the final scrub progress and damage counts as JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
-    let ScrubArgs { json, connection } = arguments;
+    let ScrubArgs { connection } = arguments;
     let client = connection.admin().await?;
     client.success(client.write(Method::POST, "/scrub").send()).await?;
     let mut status = ended(screen, &client).await?;
@@ -39,7 +36,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
         status = client.json("/status").await?;
     }
     let shown = serde_json::json!({ "scrub": status.scrub, "damage": status.damage });
-    screen.line(&if json { shown.to_string() } else { summary(&status.scrub) })?;
+    screen.show(&shown, &summary(&status.scrub))?;
     let mut tally = Tally::default();
     let missing = status.damage.missing;
     let records = status.scrub.records_bad;

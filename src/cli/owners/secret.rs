@@ -5,6 +5,7 @@ use clap::Args;
 use gossip_cdn_model::admission::NetworkSecret;
 use gossip_cdn_platform::clock;
 use gossip_cdn_schema::members::NetworkSettings;
+use serde_json::json;
 
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, printable};
@@ -44,7 +45,8 @@ pub(crate) async fn run(screen: &Screen, SecretArgs { hosts, new, connection }: 
 
 fn generate(screen: &Screen) -> Outcome {
     let random = clock::entropy().map_err(|error| CommandError::Failed(format!("cannot get random bytes: {error}")))?;
-    screen.line(&NetworkSecret::new(random).reveal())?;
+    let secret = NetworkSecret::new(random).reveal();
+    screen.show(&json!({ "GOSSIP_CDN_SECRET": secret }), &secret)?;
     Ok(Tally::default())
 }
 
@@ -58,9 +60,8 @@ fn show(screen: &Screen, NetworkSettings { secret, mut peers, root_key }: Networ
     let mut settings = vec![("SECRET", secret)];
     settings.extend((peers.len() > 1).then(|| ("PEERS", peers.join(","))));
     settings.extend(root_key.into_iter().flat_map(|key| [("ROOT_KEY", key.id), ("ROOT_SECRET", key.secret)]));
-    for (name, value) in settings {
-        screen.line(&format!("GOSSIP_CDN_{name}={}", printable(&value)))?;
-    }
+    let variables = || settings.iter().map(|(name, value)| (format!("GOSSIP_CDN_{name}"), printable(value)));
+    screen.show(&variables().collect(), &String::from_iter(variables().map(|(name, value)| format!("{name}={value}\n"))))?;
     screen.note(if peers.len() > 1 {
         "Give all nodes these settings, this one included, and restart them one at a time. Keep them secret."
     } else {

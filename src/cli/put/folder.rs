@@ -15,6 +15,7 @@ use gossip_cdn_client::publish::is_hidden_name;
 use gossip_cdn_schema::buckets::ObjectResponse;
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::is_page;
+use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
@@ -43,9 +44,7 @@ impl FolderUpload<'_> {
     pub(super) async fn run(&self, screen: &Screen, client: &Client, order: &UploadOrder) -> Outcome {
         let (paths, name) = (self.paths()?, &self.to.bucket);
         if self.deletes && (self.is_one_file || paths.is_empty()) {
-            return Err(CommandError::Usage(
-                "--delete needs a folder with at least one file; `gossip-cdn bucket rm -r` deletes all".into(),
-            ));
+            return Err(CommandError::Usage("--delete needs a folder with at least one file; `gossip-cdn rm -r` deletes all".into()));
         }
         let mut bucket = bucket::make(client, name, None).await?;
         if bucket.site {
@@ -56,15 +55,18 @@ impl FolderUpload<'_> {
         let present =
             present.inspect_err(|error| screen.note(&format!("sending all files, because the bucket could not be listed: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
-        let deleted = if self.deletes { format!(", {} deleted", self.delete_others(client, &paths).await?) } else { String::new() };
-        screen.note(&format!("{sent} uploaded, {} unchanged{deleted}", paths.len() - sent));
+        let deleted = if self.deletes { self.delete_others(client, &paths).await? } else { 0 };
+        let unchanged = paths.len() - sent;
+        let ending = if self.deletes { format!(", {deleted} deleted") } else { String::new() };
+        screen.note(&format!("{sent} uploaded, {unchanged} unchanged{ending}"));
         let folder = KeyRef { bucket: name.clone(), key: self.to.prefix() };
         if order.is_public && !bucket.is_public(&folder.key) {
             bucket = bucket::configure(screen, client, &folder, Some(true), None).await?;
         }
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
         let base = bucket::links(client, &bucket, None).into_iter().next().unwrap_or_else(|| printable(&bucket.url));
-        screen.line(&(base + &escaped(&key)))?;
+        let url = base + &escaped(&key);
+        screen.show(&json!({ "url": url, "uploaded": sent, "unchanged": unchanged, "deleted": deleted }), &url)?;
         let opens_without_list = self.is_one_file || paths.contains("index.html");
         let is_public = bucket.is_public(&key);
         if !(is_public && (opens_without_list || bucket.listable)) && client.is_locked().await? {

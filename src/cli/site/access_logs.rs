@@ -14,13 +14,13 @@ use crate::{Connection, Outcome};
 #[derive(Debug, Subcommand)]
 pub enum AccessLogCommand {
     /// Start or replace the access log of a site or a bucket
-    #[command(after_help = "Example: gossip-cdn access-log set www --to logs --format combined --days 14")]
+    #[command(after_help = "Example: gossip-cdn site access-log set www --to logs --format combined --days 14")]
     Set(SetArgs),
     /// List the access logs
-    #[command(after_help = "Example: gossip-cdn access-log ls")]
-    Ls(LsArgs),
+    #[command(after_help = "Example: gossip-cdn site access-log ls")]
+    Ls(Connection),
     /// End an access log; its files stay until they expire
-    #[command(after_help = "Example: gossip-cdn access-log rm www")]
+    #[command(after_help = "Example: gossip-cdn site access-log rm www")]
     Rm(RmArgs),
 }
 
@@ -38,16 +38,6 @@ pub struct SetArgs {
     /// After how many days the files expire, including those that exist
     #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS)]
     days: u32,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-/// Arguments of `access-log ls`.
-#[derive(Debug, Args)]
-pub struct LsArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -70,14 +60,14 @@ pub(crate) async fn run(screen: &Screen, command: AccessLogCommand) -> Outcome {
             client.persist(|| client.write(Method::PUT, &path_of(&name)).send_json(&log)).await?;
             screen.note(&format!("each request appears in {}/{} within a minute", log.to, AccessLog::folder(&name)));
         }
-        AccessLogCommand::Ls(LsArgs { json, connection }) => {
+        AccessLogCommand::Ls(connection) => {
             let listed: Verbatim<AccessLogsResponse> = connection.admin().await?.json("/-/access-logs").await?;
             let mut rows = vec![["NAME", "FOLDER", "FORMAT", "DAYS"].map(String::from).to_vec()];
             for (name, AccessLog { to, format, days }) in listed.read.access_logs {
                 let folder = format!("{to}/{}", AccessLog::folder(&name));
                 rows.push(vec![name, folder, format!("{format:?}").to_lowercase(), days.to_string()]);
             }
-            screen.raw(&if json { format!("{}\n", listed.json) } else { table(&rows) })?;
+            screen.show(&listed.json, &table(&rows))?;
         }
         AccessLogCommand::Rm(RmArgs { name, connection }) => {
             connection.admin().await?.perform(Method::DELETE, &path_of(&name)).await?;

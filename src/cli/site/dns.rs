@@ -14,17 +14,17 @@ use crate::{Connection, Outcome};
 #[derive(Debug, Subcommand)]
 pub enum DnsCommand {
     /// Add a domain, or change its name servers, its fixed records and the zones of its clients
-    #[command(after_help = "Example: gossip-cdn dns set cdn.example.org --ns ns1.example.org,ns2.example.org\n         \
+    #[command(after_help = "Example: gossip-cdn site dns set cdn.example.org --ns ns1.example.org,ns2.example.org\n         \
                             gossip-cdn dns set cdn.example.org --network 10.1.0.0/16=berlin,paris")]
     Set(SetArgs),
     /// List the domains, and which nodes are in the answers
-    #[command(after_help = "Example: gossip-cdn dns ls")]
-    Ls(LsArgs),
+    #[command(after_help = "Example: gossip-cdn site dns ls")]
+    Ls(Connection),
     /// Remove a domain with its records
-    #[command(after_help = "Example: gossip-cdn dns rm cdn.example.org")]
+    #[command(after_help = "Example: gossip-cdn site dns rm cdn.example.org")]
     Rm(RmArgs),
     /// Take a node out of the answers, for example before maintenance
-    #[command(after_help = "Example: gossip-cdn dns withhold node2")]
+    #[command(after_help = "Example: gossip-cdn site dns withhold node2")]
     Withhold(WithholdArgs),
 }
 
@@ -45,16 +45,6 @@ pub struct SetArgs {
     /// Remove a fixed record as `dns ls` shows it, or a range such as 10.1.0.0/16; may be given several times
     #[arg(long, value_name = "TEXT")]
     remove: Vec<String>,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-/// Arguments of `dns ls`.
-#[derive(Debug, Args)]
-pub struct LsArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -83,9 +73,9 @@ pub struct WithholdArgs {
 pub(crate) async fn run(screen: &Screen, command: DnsCommand) -> Outcome {
     match command {
         DnsCommand::Set(arguments) => set(screen, arguments).await?,
-        DnsCommand::Ls(LsArgs { json, connection }) => {
+        DnsCommand::Ls(connection) => {
             let listed: Verbatim<DnsResponse> = connection.admin().await?.json("/-/dns").await?;
-            screen.raw(&if json { format!("{}\n", listed.json) } else { describe(listed.read) })?;
+            screen.show(&listed.json, &describe(listed.read))?;
         }
         DnsCommand::Rm(RmArgs { domain, connection }) => {
             connection.admin().await?.perform(Method::DELETE, &path_of(&domain)).await?;

@@ -3,6 +3,7 @@
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_schema::cache::PurgeResponse;
+use serde_json::json;
 
 use crate::client::{collect, with_query};
 use crate::error::{CommandError, Tally};
@@ -33,7 +34,10 @@ pub(crate) async fn run(screen: &Screen, PurgeArgs { urls, prefix, group, connec
         let response = client.perform(Method::POST, &with_query("/-/purges", &query)).await?;
         let PurgeResponse { confirmed, unconfirmed } = client.parse(&collect(response).await?)?;
         let what = group.as_ref().map_or(format!("{url}{}", if prefix { "*" } else { "" }), |group| format!("the group {group} of {url}"));
-        screen.line(&format!("purged {} at {confirmed} of {} nodes", printable(&what), confirmed + unconfirmed.len()))?;
+        screen.show(
+            &json!({ "url": url, "confirmed": confirmed, "unconfirmed": unconfirmed }),
+            &format!("purged {} at {confirmed} of {} nodes", printable(&what), confirmed + unconfirmed.len()),
+        )?;
         if !unconfirmed.is_empty() {
             let nodes = printable(&unconfirmed.join(", "));
             let warning = format!("not confirmed by {nodes}; a node that is cut off serves its copy until it reaches another node again");

@@ -11,6 +11,7 @@ use gossip_cdn_schema::site::admin::RolloutResponse;
 use gossip_cdn_schema::site::admin::SitesResponse;
 use gossip_cdn_schema::site::{Release, Series, is_preview_name};
 use gossip_cdn_schema::time::rfc3339;
+use serde_json::json;
 
 use super::{ShowArgs, report_rollout};
 use crate::bucket::{KeyRef, links, make, name};
@@ -108,7 +109,9 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     let what = preview.map_or(format!("release {} is live", published.release.number), |name| format!("the preview {name} is ready"));
     screen.note(&format!("{what}: {}, {} sent", counted(published.release.files, "file"), published.sent));
     note_foreign_hosts(screen, &build, &bucket);
-    print_links(screen, &links(&client, &bucket, preview), preview.is_some())?;
+    let links = links(&client, &bucket, preview);
+    note_names(screen, &links, preview.is_some());
+    screen.show(&json!({ "urls": links, "release": published.release, "rollout": rollout }), &links.join("\n"))?;
     Ok(report_rollout(screen, &rollout))
 }
 
@@ -122,7 +125,7 @@ async fn send(screen: &Screen, publication: Publication<'_>, build: &Build) -> R
     published
 }
 
-fn print_links(screen: &Screen, links: &[String], is_preview: bool) -> Result<(), CommandError> {
+fn note_names(screen: &Screen, links: &[String], is_preview: bool) {
     if links.is_empty() {
         let example = if is_preview { "'*.preview.example.org'" } else { "www.example.org" };
         screen.note(&format!("it has no host name at this node; publish it again with --domain {example}"));
@@ -130,7 +133,6 @@ fn print_links(screen: &Screen, links: &[String], is_preview: bool) -> Result<()
     if is_preview && links.iter().any(|link| link.starts_with("https:")) {
         screen.note("over HTTPS it needs a wildcard certificate, or else nodes with --acme; their certificate makes its name public");
     }
-    links.iter().try_for_each(|link| screen.line(link))
 }
 
 /// Fails unless an admin has named the targets of all proxy rules.
@@ -194,7 +196,7 @@ async fn check_new(client: &Client, bucket: &BucketResponse, is_preview: bool) -
     Err(CommandError::Conflict(format!("the bucket {site} {why}")))
 }
 
-pub(crate) async fn releases(screen: &Screen, ShowArgs { site, json, connection }: ShowArgs) -> Outcome {
+pub(crate) async fn releases(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outcome {
     let client = connection.client().await?;
     let (head, previews) = (client.site_head(&site, Series::Releases).await?, client.site_head(&site, Series::Previews).await?);
     if head.is_none() && previews.is_none() {
@@ -211,13 +213,16 @@ pub(crate) async fn releases(screen: &Screen, ShowArgs { site, json, connection 
     let mut rows = vec![["RELEASE", "PUBLISHED", "FILES", "SIZE", "STATE"].map(str::to_owned).to_vec()];
     rows.extend(head.releases.iter().enumerate().map(|(at, release)| row(release, if at == 0 { "live" } else { "" })));
     rows.extend(head.previews.iter().map(|(name, release)| row(release, &format!("preview {name}"))));
-    screen.raw(&if json { format!("{}\n", serde_json::json!(head)) } else { table(&rows) }).map(|()| Tally::default())
+    screen.show(&json!(head), &table(&rows)).map(|()| Tally::default())
 }
 
 pub(crate) async fn rollback(screen: &Screen, RollbackArgs { site, to, connection }: RollbackArgs) -> Outcome {
     let client = connection.client().await?;
     let Published { release, .. } = Publication::new(&client, &site).roll_back(to).await?;
     let rollout = client.await_rollout(&site, &release, None).await?;
-    screen.line(&format!("release {} is live, with the files of release {}", release.number, release.original()))?;
+    screen.show(
+        &json!({ "release": release }),
+        &format!("release {} is live, with the files of release {}", release.number, release.original()),
+    )?;
     Ok(report_rollout(screen, &rollout))
 }

@@ -38,15 +38,12 @@ pub struct TailArgs {
     /// Only this client, or this range of clients
     #[arg(long, value_name = "ADDRESS[/BITS]")]
     client: Option<String>,
-    /// Print one JSON object per line
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: TailArgs) -> Outcome {
-    let TailArgs { name, bucket, status, method, path, cache, client, json, connection } = arguments;
+    let TailArgs { name, bucket, status, method, path, cache, client, connection } = arguments;
     let filter = [
         ("bucket", Some(bucket.to_string())),
         ("status", status),
@@ -69,7 +66,7 @@ pub(crate) async fn run(screen: &Screen, arguments: TailArgs) -> Outcome {
             screen.note(&format!("skipped {}, which came too fast; use a filter, or an access log", counted(skipped, "request")));
         }
         for line in requests {
-            screen.line(&printable(&if json { json!(line).to_string() } else { describe(line) }))?;
+            screen.show(&json!(line), &printable(&describe(line)))?;
         }
         after = Some(next);
         missing_before = Some(missing);

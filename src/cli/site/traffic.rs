@@ -33,18 +33,15 @@ pub struct TrafficArgs {
     /// Entries of each list
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100), conflicts_with = "json")]
     top: u8,
-    /// Print JSON, with the counts of each minute or hour
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
-pub(crate) async fn run(screen: &Screen, TrafficArgs { name, since, bucket, top, json, connection }: TrafficArgs) -> Outcome {
+pub(crate) async fn run(screen: &Screen, TrafficArgs { name, since, bucket, top, connection }: TrafficArgs) -> Outcome {
     let path = name.map_or_else(|| "/-/traffic".to_owned(), |name| format!("/-/traffic/{}", escaped(&name)));
     let path = with_query(&path, &[("since", Some(since)), ("bucket", Some(bucket.to_string()))]);
     let traffic: Verbatim<TrafficResponse> = connection.admin().await?.json(&path).await?;
-    screen.raw(&if json { format!("{}\n", traffic.json) } else { describe(&traffic.read, top.into()) })?;
+    screen.show(&traffic.json, &describe(&traffic.read, top.into()))?;
     if !traffic.read.missing.is_empty() {
         screen.note(&printable(&format!(
             "these nodes are not counted, because they are down or keep no statistics: {}",

@@ -509,7 +509,7 @@ fn the_exit_code_says_how_it_went() {
 #[test]
 fn the_help_of_every_command_has_an_example_and_every_shell_its_completions() {
     let nowhere = "http://127.0.0.1:1";
-    let commands = ["node", "demo", "put", "get", "ls", "rm", "blob", "site", "status", "ready", "member", "data", "doctor", "completions"];
+    let commands = ["node", "demo", "put", "get", "ls", "rm", "cp", "site", "status", "setup", "member", "data", "doctor", "completions"];
     let overview = run(nowhere, &["--help"]).expect(0);
     for command in commands {
         assert!(overview.lines().iter().any(|line| line.trim_start().starts_with(command)), "{command} in {}", overview.text());

@@ -27,7 +27,7 @@ fn an_exported_key_limits_data_commands_but_not_the_management_of_keys() {
     let (id, secret) = (exported[0].1, exported[1].1);
     let with_key = |arguments: &[&str]| run_with(at(&node), &exported, arguments);
     with_key(&["put", &path, "--to", "shop"]).expect(0);
-    with_key(&["bucket", "rm", "shop/a.txt"]).expect(0);
+    with_key(&["rm", "shop/a.txt"]).expect(0);
     let refused = with_key(&["put", &path, "--to", "other"]).expect(1);
     assert!(refused.said.contains("AWS_ACCESS_KEY_ID") && !refused.said.contains(secret), "{}", refused.said);
 

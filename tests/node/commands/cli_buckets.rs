@@ -63,9 +63,9 @@ fn buckets_are_made_listed_and_removed() {
     for key in ["a/1", "a/b/2", "ab", "c"] {
         node.put(&format!("/files/{key}"), b"x");
     }
-    assert_eq!([bucket("ls"), bucket("ls files/a")].concat(), ["files", "a/b/", "a/1"]);
+    assert_eq!(bucket("ls"), ["files"]);
     assert!(failure(&node, &["bucket", "rm", "files"]).contains("not empty"));
-    assert_eq!([bucket("rm files/a -r"), bucket("rm files/c"), bucket("ls files -r")].concat(), ["ab"]);
+    assert_eq!(bucket("rm files -r --dry-run"), ["files/a/1", "files/a/b/2", "files/ab", "files/c"]);
     assert!([bucket("rm files -r"), bucket("ls")].concat().is_empty());
     assert!(failure(&node, &["bucket", "public", "files"]).contains("no bucket"));
 }
@@ -102,10 +102,10 @@ fn without_a_majority_a_change_is_undecided_or_refused_and_an_eventual_bucket_wo
 
     // A stopped process does not refuse connections, so the first node notices nothing for a while.
     network.nodes[1].server.signal("STOP");
-    assert!(command(&["bucket", "rm", "site/a.txt"], 6).said.contains("may still take effect"));
+    assert!(command(&["rm", "site/a.txt"], 6).said.contains("may still take effect"));
     network.nodes.pop();
     eventually("it misses the others", || alive(&network.nodes[0]) == 1);
-    assert!(command(&["bucket", "rm", "site/a.txt"], 1).said.contains("majority"));
+    assert!(command(&["rm", "site/a.txt"], 1).said.contains("majority"));
     command(&["put", path, "--to", "logs"], 0);
-    assert!(command(&["bucket", "ls", "logs"], 0).text().contains("a.txt"));
+    assert!(command(&["ls", "logs"], 0).text().contains("a.txt"));
 }

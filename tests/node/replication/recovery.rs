@@ -58,7 +58,7 @@ fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_bri
     eventually("doctor advises a recovery", || run(at(node), &["doctor"]).text().contains("run `gossip-cdn data recover`"));
     node.write("/app/refused", b"refused").problem(503);
     assert_eq!(node.read("/app/last?stale").text(), "last");
-    assert_eq!(run(at(node), &["bucket", "ls", "app", "--stale"]).expect(0).lines().len(), 7);
+    assert_eq!(run(at(node), &["ls", "app", "--stale"]).expect(0).lines().len(), 7);
     assert_eq!(run(at(node), &["get", &node.url("/app/last"), "--stale"]).expect(0).text(), "last");
 
     let old = history(node);

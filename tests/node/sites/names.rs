@@ -63,7 +63,7 @@ fn a_key_for_previews_cannot_read_or_replace_the_live_release() {
 
     draft.publish(&node, &["--forget"]).expect(0);
     assert_eq!(node.get_with("/", &[("host", "pr-7.try.example.org")]).status, 404);
-    assert!(!admin(&node, &["bucket", "ls", "-r", "site"]).expect(0).text().contains("-/previews/files/"));
+    assert!(!admin(&node, &["ls", "-r", "site"]).expect(0).text().contains("-/previews/files/"));
 }
 
 #[test]

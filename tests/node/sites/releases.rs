@@ -13,7 +13,7 @@ fn build(number: usize) -> Folder {
 }
 
 fn stored(node: &Node) -> usize {
-    admin(node, &["bucket", "ls", "-r", "site"]).expect(0).lines().iter().filter(|line| line.contains("-/files/")).count()
+    admin(node, &["ls", "-r", "site"]).expect(0).lines().iter().filter(|line| line.contains("-/files/")).count()
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_release_is_refused_if_somebody_has_deleted_a_file_that_it_would_reuse() {
     build(1).publish(&node, &[]).expect(0);
     let list = node.read("/-/buckets/site").json();
     let key = list["objects"].as_array().unwrap().iter().filter_map(|object| object["key"].as_str()).find(|key| key.contains("same"));
-    admin(&node, &["bucket", "rm", &format!("site/{}", key.unwrap())]).expect(0);
+    admin(&node, &["rm", &format!("site/{}", key.unwrap())]).expect(0);
     assert!(build(2).publish(&node, &[]).expect(1).said.contains("--forget"));
     build(2).publish(&node, &["--forget"]).expect(0);
     assert_eq!(visit(&node, "/same.css").text(), "style");

@@ -1,0 +1,79 @@
+//! The commands for stored files, whether they are in a bucket or not: `ls`, `cp`, `mv`, `rm` and `du`.
+//!
+//! 1. A folder is the keys that begin with its name and a slash. So `a` never includes `ab`.
+//! 2. A command changes a whole folder only with `-r`, and says how much it has changed, even after an error.
+
+pub(crate) mod copy;
+pub(crate) mod inspect;
+pub(crate) mod list;
+pub(crate) mod remove;
+pub(crate) mod space;
+
+use std::fmt;
+use std::str::FromStr;
+
+use gossip_cdn_schema::plural::counted;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::address::BlobName;
+use crate::bucket::KeyRef;
+use crate::error::CommandError;
+use crate::screen::{Screen, bytes};
+
+/// Entries requested at a time: the most that a node gives.
+pub(crate) const PAGE: u32 = 1000;
+
+/// How many files are copied or deleted at once.
+const AT_ONCE: usize = 16;
+
+/// What people write for a stored file or folder. A bucket whose name looks like a GUID needs a slash after it.
+#[derive(Debug, Clone)]
+enum Operand {
+    Blob(BlobName),
+    Path(KeyRef),
+}
+
+impl FromStr for Operand {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.starts_with(['.', '/', '~']) {
+            return Err("expected BUCKET/PATH; for files on this machine, use `gossip-cdn put` and `gossip-cdn get`".into());
+        }
+        let (first, _) = text.split_once('/').unwrap_or_default();
+        match text.parse() {
+            blob if first.ends_with(':') => blob.map(Self::Blob),
+            Ok(blob) if first.is_empty() => Ok(Self::Blob(blob)),
+            Ok(_) | Err(_) => text.parse().map(Self::Path),
+        }
+    }
+}
+
+/// Prints what has happened to one file. A reader that has ended, such as `head`, must not stop a change halfway.
+fn announce(screen: &Screen, json: &Value, text: &str) -> Result<(), CommandError> {
+    match screen.show(json, text) {
+        Err(CommandError::ReaderGone) => Ok(()),
+        result => result,
+    }
+}
+
+/// A number of files, and their size.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+struct Amount {
+    files: u64,
+    bytes: u64,
+}
+
+impl Amount {
+    fn add(&mut self, size: u64) {
+        self.files += 1;
+        self.bytes = self.bytes.saturating_add(size);
+    }
+}
+
+impl fmt::Display for Amount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", counted(self.files, "file"), bytes(self.bytes))
+    }
+}

@@ -1,0 +1,148 @@
+//! Tests `ls`, `cp`, `mv`, `rm` and `du` on buckets, folders and blobs, and `--json`.
+
+use gossip_cdn_cluster::Node;
+use serde_json::json;
+
+use super::cli::{self, Ended, at, run, run_with};
+
+fn command(node: &Node, line: &str, code: i32) -> Ended {
+    run(at(node), &Vec::from_iter(line.split(' '))).expect(code)
+}
+
+/// The last column of a command's output.
+fn names(node: &Node, line: &str) -> Vec<String> {
+    command(node, line, 0).lines().iter().filter_map(|line| Some(line.rsplit("  ").next()?.to_owned())).collect()
+}
+
+/// A locked node with the bucket `files`, in which each file holds its key.
+fn filled() -> Node {
+    let node = Node::locked();
+    for key in ["a/1", "a/b/2", "ab", "c"] {
+        node.write(&format!("/files/{key}"), key.as_bytes());
+    }
+    node
+}
+
+#[test]
+fn ls_shows_buckets_blobs_folders_and_files() {
+    let node = filled();
+    node.write("/loose.txt", b"loose");
+    assert_eq!(names(&node, "ls"), ["files/", "loose.txt"]);
+    assert_eq!(names(&node, "ls files/a"), ["a/b/", "a/1"]);
+    assert_eq!(names(&node, "ls -r files/a/"), ["a/1", "a/b/2"]);
+    assert_eq!(names(&node, "ls files/ab"), ["ab"]);
+    command(&node, "ls files/none", 3);
+    command(&node, "ls files --limit 1", 2);
+    command(&node, "ls -r --all", 2);
+    let key = node.issue(&["read:files"]);
+    for name in ["ls", "du"] {
+        assert!(run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &[name]).expect(0).text().contains("files/"));
+    }
+}
+
+#[test]
+fn a_recursive_delete_says_how_much_it_removes_and_a_dry_run_removes_nothing() {
+    let node = filled();
+    for folder in ["files", "files/a", "files/a/"] {
+        assert!(command(&node, &format!("rm {folder}"), 2).said.contains("add -r"));
+    }
+    assert_eq!(names(&node, "rm -r files/a files/c --dry-run"), ["files/a/1", "files/a/b/2", "files/c"]);
+    assert!(command(&node, "rm -r files/a", 0).said.contains("deleted 2 files (8 bytes)"));
+    command(&node, "rm files/none files/c", 3);
+    assert_eq!(names(&node, "ls -r files"), ["ab"]);
+    command(&node, "rm -r files", 0);
+    assert!(names(&node, "ls files").is_empty());
+}
+
+#[test]
+fn a_closed_pipe_does_not_stop_a_delete_and_the_link_of_one_version_deletes_nothing() {
+    let node = filled();
+    let version = node.read("/files/c").header("version").to_owned();
+    command(&node, &format!("rm {}?version={version}", node.url("/files/c")), 2);
+    let (_, closed) = std::io::pipe().unwrap();
+    assert!(cli::command(at(&node), &["rm", "-r", "--json", "files/a", "files/ab"]).stdout(closed).output().unwrap().status.success());
+    assert_eq!(names(&node, "ls -r files"), ["c"]);
+}
+
+#[test]
+fn a_move_replaces_nothing_without_force_and_can_be_repeated() {
+    let node = filled();
+    node.write("/other/x/1", b"precious");
+    node.write("/files/a/%C3%A9%20+%25%3F", b"odd");
+    command(&node, "mv -r files/a other/x --force --dry-run", 0);
+    command(&node, "mv -r files/a other/x --dry-run", 4);
+    command(&node, "cp files/a/b/2 other/x/b/", 0);
+    assert!(command(&node, "mv -r files/a other/x", 4).said.contains("moved 2 files"));
+    assert_eq!(names(&node, "ls -r files"), ["a/1", "ab", "c"]);
+    assert_eq!(names(&node, "ls -r other"), ["x/1", "x/b/2", "x/é +%?"]);
+    assert_eq!(node.read("/other/x/1").text(), "precious");
+    command(&node, "mv -r files/a other/x --force", 0);
+    command(&node, "mv other/x/1 other/x/b", 0);
+    assert_eq!(command(&node, "get other/x/b/1", 0).text(), "a/1");
+}
+
+#[test]
+fn a_move_onto_itself_or_to_nowhere_changes_nothing() {
+    let node = filled();
+    node.write("/files/a/a/1", b"would replace a/1");
+    let before = names(&node, "ls -r files");
+    for operands in ["files/c files", "-r files/a files/a/", "-r files/a files/a/b", "-r files/a files", "files/a files/z", "./c files"] {
+        command(&node, &format!("mv --force {operands}"), 2);
+    }
+    command(&node, "mv files/c nowhere", 3);
+    assert_eq!(names(&node, "ls -r files"), before);
+}
+
+#[test]
+fn a_blob_moves_into_a_bucket_with_its_name() {
+    let node = filled();
+    let link = node.write("/loose.txt", b"loose").text();
+    command(&node, &format!("mv {} files/c", link.trim()), 4);
+    command(&node, &format!("mv {} files/a/", link.trim()), 0);
+    assert_eq!((node.read("/files/a/loose.txt").text(), names(&node, "ls")), ("loose".into(), vec!["files/".into()]));
+}
+
+#[test]
+fn a_private_file_stays_private_when_it_is_renamed_or_copied_over() {
+    let node = filled();
+    let key = format!("Bearer {}", node.issue(&["admin"]));
+    let headers = [("authorization", key.as_str()), ("x-amz-user-agent", "test"), ("x-amz-acl", "private")];
+    assert_eq!(node.put_with("/files/a/secret", &headers, b"secret").status, 200);
+    command(&node, "mv -r files/a files/z", 0);
+    command(&node, "bucket public files", 0);
+    assert_eq!(node.put_with("/files/twin", &headers[..2], b"secret").status, 200);
+    command(&node, "cp files/twin files/z/secret", 0);
+    assert_eq!(["/files/z/1", "/files/z/secret"].map(|path| node.get(path).status == 200), [true, false]);
+    assert_eq!(node.read("/files/z/secret").text(), "secret");
+}
+
+#[test]
+fn du_keeps_current_files_and_earlier_versions_apart() {
+    let node = filled();
+    node.write("/loose.txt", b"loose");
+    command(&node, "bucket set files --keep-versions 30d", 0);
+    command(&node, "bucket rm -r files", 4);
+    assert!(command(&node, "rm -r files/a/b", 0).said.contains("frees no space"));
+    let folder = &command(&node, "du files --json", 0).json()["entries"]["files/a/"];
+    assert_eq!([&folder["current"], &folder["earlier"]], [&json!({"files": 1, "bytes": 3}), &json!({"files": 1, "bytes": 5})]);
+    assert_eq!(command(&node, "du --json", 0).json()["total"]["current"], json!({"files": 4, "bytes": 11}));
+    assert_eq!(names(&node, "du"), ["NAME", "files/", "(outside buckets)", "(total)"]);
+}
+
+#[test]
+fn the_commands_that_scripts_need_print_json() {
+    let (node, folder) = (filled(), tempfile::tempdir().unwrap());
+    std::fs::write(folder.path().join("index.html"), "page").unwrap();
+    let path = folder.path().display();
+    for (line, field) in [
+        ("share files/a/", "url"),
+        ("invite", "invitation"),
+        ("bucket quota files", "usage"),
+        ("cp files/c files/d", "to"),
+        (&format!("put {path} --to files"), "uploaded"),
+        (&format!("publish {path} www --domain www.example.org"), "release"),
+        (&format!("backup {path}/backup"), "copied_bytes"),
+    ] {
+        assert!(!command(&node, &format!("{line} --json"), 0).json()[field].is_null(), "{line}");
+    }
+}
