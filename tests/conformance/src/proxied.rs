@@ -77,5 +77,5 @@ fn the_command_line_says_where_a_proxy_sends_it() {
     let proxy = Peer::nginx_with("server { listen 80; return 301 https://files.example.org$request_uri; }");
     let refused = node_command().args(["ls", "--node", &proxy.url]).output().unwrap();
     let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(1) && said.contains("redirected to https://files.example.org/blobs"), "{said}");
+    assert!(refused.status.code() == Some(1) && said.contains("redirected to https://files.example.org/-/buckets"), "{said}");
 }
