@@ -112,19 +112,17 @@ impl World {
     }
 
     /// An operator saves the settings again if only guests have the latest ones, because no node takes them from a guest.
+    /// The later change wins, so this takes effect only when the nodes' time has passed that of the lost one.
     pub(super) fn repeat_lost_settings(&mut self) {
-        let latest = |of_founder: bool| {
-            let hosts = self.honest().filter(|host| (host.owner() == OwnerId::FOUNDER) == of_founder);
-            hosts.filter_map(|host| Some((host.core.as_ref()?.placement().settings, host.number))).max()
-        };
-        if let Some(((ours, host), (theirs, _))) = latest(true).zip(latest(false))
-            && theirs > ours
-        {
-            // The later change wins, so the operator first sets a clock that is still before the lost one.
-            let lag = (theirs.serial + 1).saturating_sub(self.hosts[host].now(self.now).wall.0);
-            self.hosts[host].skew += lag.cast_signed();
-            let change = SettingsChange { copies: Some(theirs.copies), away: Some(theirs.away), code: None };
+        for _ in 0..10 {
+            let latest = |of_founder: bool| {
+                let hosts = self.honest().filter(|host| (host.owner() == OwnerId::FOUNDER) == of_founder);
+                hosts.filter_map(|host| Some((host.core.as_ref()?.placement().settings, host.number))).max()
+            };
+            let Some(((_, host), (lost, _))) = latest(true).zip(latest(false)).filter(|(ours, theirs)| theirs.0 > ours.0) else { return };
+            let change = SettingsChange { copies: Some(lost.copies), away: Some(lost.away), code: None };
             self.ask(host, Command::Layout(LayoutChange::Settings(change)));
+            self.run_until(self.now + 60 * SECOND);
         }
     }
 
