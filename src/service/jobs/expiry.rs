@@ -54,7 +54,7 @@ pub(crate) async fn run(service: &Service) {
     }
 }
 
-/// Examines one batch. Returns whether there was one.
+/// Examines one batch. Returns whether to go on at once.
 async fn step(service: &Service) -> Result<bool, Error> {
     if service.store.due_tasks(service.now(), 1)?.is_empty() {
         return Ok(false);
@@ -69,7 +69,9 @@ async fn step(service: &Service) -> Result<bool, Error> {
     for (subject, examined) in subjects.iter().zip(join_all(subjects.iter().map(|subject| sweep.examine(subject))).await) {
         next.extend(examined.unwrap_or_else(|_| vec![(sweep.later(), subject.clone())]));
     }
-    let has_worked = !due.is_empty();
+    // A node that only watches would otherwise go through a long backlog again and again.
+    let is_waiting = !is_in_charge && next.iter().any(|(time, _)| *time == sweep.later());
+    let has_worked = !due.is_empty() && !is_waiting;
     service.store.reschedule(due, next).await?;
     Ok(has_worked)
 }
