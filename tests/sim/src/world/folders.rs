@@ -166,6 +166,7 @@ impl World {
         let host = &mut self.hosts[number];
         let was = host.id;
         host.disk.take_key();
+        host.former_ids.push(was);
         (host.key, host.id, host.announced) = (key, is, 0);
         self.chronicle.on_key(was, is);
         self.transcript.name(is, number);

@@ -112,6 +112,8 @@ pub(super) struct Host {
     pub(super) full: bool,
     /// It lies in its own name.
     pub(super) slanders: bool,
+    /// The ids that it has given up. Calls from them may still be under way.
+    pub(super) former_ids: Vec<NodeId>,
     /// The node to which it proposes other batches than to the rest.
     pub(super) deceives: Option<NodeId>,
     /// It will be killed while its next record waits for the disk.
@@ -175,6 +177,7 @@ impl Host {
             slowdown: 1,
             full: false,
             slanders: false,
+            former_ids: vec![],
             deceives: None,
             doomed: false,
             moves: false,

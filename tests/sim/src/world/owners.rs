@@ -97,9 +97,9 @@ impl World {
         self.hosts.iter().filter(|host| !host.is_hostile())
     }
 
-    /// Whether an id is that of a node of the hostile guest.
+    /// Whether an id is or was that of a node of the hostile guest.
     pub(super) fn is_hostile(&self, id: NodeId) -> bool {
-        let runs = || self.hosts.iter().any(|host| host.is_hostile() && host.id == id);
+        let runs = || self.hosts.iter().any(|host| host.is_hostile() && (host.id == id || host.former_ids.contains(&id)));
         self.forger.as_ref().is_some_and(|forger| forger.adversary.id == id || runs())
     }
 
