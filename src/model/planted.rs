@@ -272,6 +272,8 @@ bugs! {
     NothingDropped = "nothing-dropped",
     /// A catch-up drops a version without asking a second node.
     NoWitness = "no-witness",
+    /// A catch-up drops a version although a witness has sent a later one.
+    WitnessNotMerged = "witness-not-merged",
     /// A node that has given up its catch-up still vouches for what it lacks.
     GiverUpVouches = "giver-up-vouches",
     /// A recovery does not begin with the survivor that has the greatest floor.

@@ -37,7 +37,12 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         if let (Some(witness), Answer::Records(records)) = (catch_up.witness(), &answer.body) {
-            catch_up.on_witness(records, self.belief_in(witness, records.complete.as_ref()) == Belief::All, &self.records, now.instant);
+            let is_up_to_floor = self.belief_in(witness, records.complete.as_ref()) == Belief::All;
+            if is_up_to_floor && !is_planted(Bug::WitnessNotMerged) {
+                // A later version takes the place of the one that the source lacks, so the key is never empty.
+                self.merge_records(now, witness, records.give.clone(), Via::CatchUp, Belief::All, out)?;
+            }
+            catch_up.on_witness(records, is_up_to_floor, &self.records, now.instant);
             return Ok(());
         }
         let (

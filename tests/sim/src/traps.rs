@@ -43,13 +43,14 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 50] = [
+pub const TRAPS: [Trap; 51] = [
     Trap { plant: Plant::Core(Bug::NoRefusal), script: tombstones::a_catch_up_is_slow },
     Trap { plant: Plant::Core(Bug::NothingDropped), script: tombstones::a_node_returns_after_the_floor },
     Trap { plant: Plant::Core(Bug::DropAboveFloor), script: tombstones::a_node_returns_after_the_floor },
     Trap { plant: Plant::Core(Bug::FloorNotAdopted), script: tombstones::a_node_returns_after_the_floor },
     Trap { plant: Plant::Core(Bug::IncompleteVouches), script: tombstones::a_catch_up_is_slow },
     Trap { plant: Plant::Core(Bug::NoWitness), script: tombstones::a_source_has_lost_a_record_unawares },
+    Trap { plant: Plant::Core(Bug::WitnessNotMerged), script: tombstones::a_source_has_lost_a_key_that_was_overwritten },
     Trap { plant: Plant::Core(Bug::GiverUpVouches), script: tombstones::an_only_voter_has_lost_a_record },
     Trap { plant: Plant::Core(Bug::RecoveryBelowFloor), script: tombstones::a_stale_node_recovers },
     Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },

@@ -64,12 +64,26 @@ pub(super) fn a_catch_up_is_slow(world: &mut World) {
     expect_only_the_live_key(world, &[0, 1, 2]);
 }
 
-/// Host 1 has lost the live key, and gossip does not repair that. It is the only source that answers.
 pub(super) fn a_source_has_lost_a_record_unawares(world: &mut World) {
+    return_to_a_faulty_source(world, |_| ());
+}
+
+/// The witness has a later version than the host that returns.
+pub(super) fn a_source_has_lost_a_key_that_was_overwritten(world: &mut World) {
+    return_to_a_faulty_source(world, |world| {
+        put(world, 0, LIVE, 3);
+        outlast_the_tail(world, 0);
+        world.deafen(2);
+    });
+}
+
+/// Host 1 has lost the live key, and gossip does not repair that. It is the only source that answers host 2.
+fn return_to_a_faulty_source(world: &mut World, meanwhile: fn(&mut World)) {
     // The model of registers would notice the loss at once.
     world.expect_derived_versions();
     three_voters(world, FORGETFUL);
     let cut = miss_a_delete(world, 2);
+    meanwhile(world);
     world.remove_record(1, STRONG[0].keys[LIVE], false);
     world.deafen(1);
     world.start(1);
