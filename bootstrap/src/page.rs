@@ -26,7 +26,7 @@ const FOOT: &str =
 pub fn respond(cluster: &str, map: &Map) -> HttpResponse {
     let whose = format!("{cluster} · bootstrap node");
     let body = content(&map.nodes);
-    Page { title: "Network · Gossip CDN", whose: &whose, script: Some("bootstrap.js"), body: &body, foot: FOOT }
+    Page { title: "Network · Gossip CDN", whose: &whose, script: Some("bootstrap.js"), body: &body, foot: FOOT, picture: None }
         .respond(ASSETS, HttpResponse::Ok())
 }
 

@@ -177,6 +177,12 @@ impl KeyRef {
         Err(self.explain_absence(client).await)
     }
 
+    /// Whether a folder has this name, and no file. False if the client may not list it.
+    pub(super) async fn is_only_folder(&self, client: &Client) -> bool {
+        let has_files = matches!(self.pages(true).next(client).await, Ok(Some(page)) if !page.read.objects.is_empty());
+        has_files && matches!(self.file(client).await, Err(CommandError::NotFound(_) | CommandError::Usage(_)))
+    }
+
     /// The error for a name that no file has.
     pub(super) async fn explain_absence(&self, client: &Client) -> CommandError {
         match self.pages(true).next(client).await {

@@ -29,7 +29,7 @@ const AT_ONCE: usize = 16;
 
 /// What people write for a stored file or folder. A bucket whose name looks like a GUID needs a slash after it.
 #[derive(Debug, Clone)]
-enum Operand {
+pub(crate) enum Operand {
     Blob(BlobName),
     Path(KeyRef),
 }

@@ -124,9 +124,9 @@ pub enum ClientCommand {
     /// Issue, list and revoke access keys, and log in with one
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
-    /// Print a temporary link that opens a blob, a file or a folder without a key, or revoke one
+    /// Create, list and revoke links that open a file or a folder without a key, or take uploads
     #[command(
-        after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 24h\n         gossip-cdn share photos/2026/"
+        after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 24h\n         gossip-cdn share photos/2026 --upload 10GB --read"
     )]
     Share(shares::ShareArgs),
     /// Diagnose a node, and suggest a fix for each problem

@@ -6,9 +6,11 @@
 //!    authorizes the request before its body is read, and gives the route the parsed resource. For a read it also
 //!    passes the barrier of a strong bucket.
 //! 3. The check fails closed. If a route succeeds although no extractor has authorized the request, [`finish`] replaces
-//!    the response with an error. A client without a key cannot reach any route that changes something.
+//!    the response with an error. A client without a key or an upload link cannot reach any route that changes
+//!    something.
 
 pub(crate) mod may;
+mod passes;
 mod watched;
 
 use std::ops::Range;
@@ -19,7 +21,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::link::{self, SignedLink};
+use gossip_cdn_protocol::model::grant::link::{self, Token};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::headers::{entity_tag, etag_of};
@@ -28,7 +30,7 @@ use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::request::authorization::{credential, possible_credentials};
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
-use gossip_cdn_service::auth::{Exposure, Principal, Resource};
+use gossip_cdn_service::auth::{Exposure, LinkVisit, Principal, Resource};
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
@@ -63,13 +65,12 @@ pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<
     let resource = key.as_ref().map(KeyPath::resource).or(blob.map(Resource::Blob));
     let principal =
         if service.settings.is_locked { Box::pin(authenticate(request, service, resource)).await? } else { Principal::Everybody };
-    let link = carried_link(request).map(|token| token.claims.creator);
-    request::identify(request, service.identify(&principal, link, request::sender_of(request).address));
+    request::identify(request, service.identify(&principal, request::sender_of(request).address));
     let path = request.match_info().as_str();
     if resource.is_none() && (OPEN.contains(&path) || OPEN_BELOW.iter().any(|start| path.starts_with(start))) {
         allow(request, Exposure::Public);
     } else {
-        if !request.method().is_safe() {
+        if !request.method().is_safe() && !principal.has_upload_link() {
             principal.require_key()?;
         }
         request::hold(request, service.pools.admit_request(request::client_of(request))?);
@@ -84,7 +85,7 @@ pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<
 /// Charges a request whose credentials mean nothing to the node to its client's share of the requests in progress.
 pub(crate) fn admit_visitor(request: &HttpRequest, service: &Service) -> Result<(), Error> {
     let principal = if service.settings.is_locked { Principal::Anonymous } else { Principal::Everybody };
-    request::identify(request, service.identify(&principal, None, request::sender_of(request).address));
+    request::identify(request, service.identify(&principal, request::sender_of(request).address));
     service.pools.admit_request(request::client_of(request)).map(|permit| request::hold(request, permit))
 }
 
@@ -152,6 +153,7 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
         None if status == StatusCode::NO_CONTENT && request.method() == Method::OPTIONS => {}
         None => *response = HttpResponse::from_error(problem(&Error::internal("the route declares no right"))),
     }
+passes::set_cookie(request, response);
     if status == StatusCode::PRECONDITION_FAILED && !may_read_target(request) {
         // The entity tag is the hash of the content.
         response.headers_mut().remove(header::ETAG);
@@ -189,7 +191,7 @@ fn link_token(request: &HttpRequest) -> Option<&str> {
 }
 
 /// The shared link in the request's URL, whether or not it is valid, and even if the request does not need it.
-pub(crate) fn carried_link(request: &HttpRequest) -> Option<SignedLink> {
+pub(crate) fn carried_link(request: &HttpRequest) -> Option<Token> {
     link_token(request)?.parse().ok()
 }
 
@@ -201,7 +203,10 @@ pub(crate) fn link_query(request: &HttpRequest) -> Option<String> {
 /// Finds out who sent a request to a locked node. A shared link counts if the client has no key that opens its target.
 async fn authenticate(request: &HttpRequest, service: &Service, resource: Option<Resource<'_>>) -> Result<Principal, Error> {
     let sender = request::sender_of(request);
-    let mut principal = match credential(request.headers()).as_deref().map(|text| text.split_once(':').unwrap_or(("", text))) {
+    let credential = credential(request.headers());
+    // No key has an empty id.
+    let password = credential.as_deref().and_then(|text| text.strip_prefix(':')).filter(|_| link_token(request).is_some());
+    let mut principal = match credential.as_deref().filter(|_| password.is_none()).map(|text| text.split_once(':').unwrap_or(("", text))) {
         Some((id, secret)) => {
             let principal = service.authenticate(id, secret, sender, Transport::of(request).plain_from).await?;
             if matches!(principal, Principal::Rejected(_)) {
@@ -214,7 +219,8 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
     if matches!(principal, Principal::Admin) {
         gossip::on_operator(request);
     }
-    let Some(resource) = resource.filter(|_| request.method().is_safe()) else { return Ok(principal) };
+    let is_upload = request.method() == Method::PUT && matches!(resource, Some(Resource::Object(..))) && principal.require_key().is_err();
+    let Some(resource) = resource.filter(|_| request.method().is_safe() || is_upload) else { return Ok(principal) };
     // A link to a folder also allows listing it, which a public folder may not.
     let wanted = if let Resource::Object(owner, bucket, key) = resource
         && is_folder(key)
@@ -223,11 +229,12 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
     } else {
         resource
     };
-    if let Some(token) = link_token(request).filter(|_| !service.allows(&principal, Right::Read, wanted)) {
+    if let Some(token) = link_token(request).filter(|_| is_upload || !service.allows(&principal, Right::Read, wanted)) {
         let freshness = if accepts_stale(request) { Freshness::stale() } else { Freshness::latest() };
-        principal = service.authenticate_link(token, resource, sender, &freshness).await?;
+        principal = service.authenticate_link(&LinkVisit { token, password, pass: passes::sent(request), sender }, resource, &freshness).await?;
         if matches!(principal, Principal::Link(_)) {
-            request.extensions_mut().insert(Rc::new(freshness));
+request.extensions_mut().insert(Rc::new(freshness));
+if password.is_some() { passes::issue(request, service); }
         }
     } else if let Resource::Blob(blob) = resource
         && !blob.is_of_key()

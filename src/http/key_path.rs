@@ -6,7 +6,7 @@ use actix_web::HttpRequest;
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_schema::keys::split;
+use gossip_cdn_schema::keys::{base_name, split};
 use gossip_cdn_service::{Error, Service};
 use percent_encoding::percent_decode_str;
 
@@ -44,6 +44,11 @@ impl KeyPath {
     /// Another key of the same bucket.
     pub(crate) fn with_key(&self, key: String) -> Self {
         Self { owner: self.owner, bucket: self.bucket.clone(), key }
+    }
+
+    /// The name of a folder, or of the bucket if it is the top one.
+    pub(crate) fn folder_name(&self) -> &str {
+        Some(base_name(self.key.trim_end_matches('/'))).filter(|name| !name.is_empty()).unwrap_or(&self.bucket)
     }
 
     pub(crate) fn id(&self) -> BlobId {

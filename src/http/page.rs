@@ -69,7 +69,7 @@ pub(crate) async fn page(
     let (lock, foot) = if settings.is_locked { ("<div hidden data-locked></div>", LOCKED_FOOT) } else { ("", FOOT) };
     let host = origin.split_once("://").map_or(origin.as_str(), |(_, host)| host);
     let whose = format!("{} · {host}", settings.cluster);
-    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + lock), foot };
+    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + lock), foot, picture: None };
     Ok(page.respond(ASSETS, HttpResponse::Ok()))
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[BlobResponse]) -> H
             class=\"card\">{}</section><p><a href=\"/\">Back to the node</a></p>",
         blob_list(blobs)
     );
-    Page { title: "Stored · Gossip CDN", whose: "", script: None, body: &body, foot: FOOT }.respond(ASSETS, answer)
+    Page { title: "Stored · Gossip CDN", body: &body, foot: FOOT, ..Page::default() }.respond(ASSETS, answer)
 }
 
 fn head(status: &Status, live: u64) -> String {

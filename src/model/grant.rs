@@ -10,6 +10,7 @@
 pub mod ledger;
 pub mod link;
 pub mod scope;
+pub mod stored_link;
 
 use std::fmt;
 use std::str::FromStr;

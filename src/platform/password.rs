@@ -1,4 +1,4 @@
-//! Hashes the passwords of sites with Argon2id (RFC 9106), in the PHC string format.
+//! Hashes the passwords of sites and links with Argon2id (RFC 9106), in the PHC string format.
 //!
 //! A hash may come from a publisher who is no admin. So only one set of costs is accepted.
 
@@ -24,9 +24,14 @@ pub fn hash_login(login: &str) -> io::Result<String> {
     if parse(password).is_some() {
         return Ok(login.to_owned());
     }
+    Ok(format!("{user}:{}", hash(password)?))
+}
+
+/// Hashes a password with a random salt. It takes about 30 ms.
+pub fn hash(password: &str) -> io::Result<String> {
     let salt: [u8; 16] = random_bytes().map_err(io::Error::other)?;
     let hash = derive(password, &salt).ok_or_else(|| io::Error::other("the password cannot be hashed"))?;
-    Ok(format!("{user}:{PREFIX}{}${}", BASE64.encode(salt), BASE64.encode(hash)))
+    Ok(format!("{PREFIX}{}${}", BASE64.encode(salt), BASE64.encode(hash)))
 }
 
 /// Whether a password is the one that was hashed. It takes about 30 ms.

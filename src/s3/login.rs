@@ -64,7 +64,7 @@ impl Call {
         let Some(known) = self.access_key.get().filter(|_| is_unproven) else { return Ok(()) };
         let sender = sender_of(&self.request);
         let guessable = known.principal.guessable_key();
-        note(&self.request, |details| details.rejected_key = self.service.identify(&known.principal, None, sender.address).1);
+        note(&self.request, |details| details.rejected_key = self.service.identify(&known.principal, sender.address).1);
         if let Some(key) = guessable {
             self.service.auth.throttle.admit(sender, key).await?;
         }

@@ -86,6 +86,8 @@ pub struct AccessKeysResponse {
 pub struct CallerResponse {
     /// The kind of key.
     pub kind: CallerKind,
+    /// The name of an issued key, or null if it has none.
+    pub name: Option<String>,
     /// The key's id, or null on an open node.
     pub id: Option<String>,
     /// The key's permissions.
@@ -117,9 +119,70 @@ pub struct SessionResponse {
     pub until: String,
 }
 
-/// A shared link.
+/// The stored link to create. It needs either `blob`, or both `bucket` and `key`.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LinkRequest {
+    /// The GUID of the blob to share.
+    pub blob: Option<String>,
+    /// The bucket of the object or folder to share.
+    pub bucket: Option<String>,
+    /// The key of the object to share. A key that ends in a slash shares a folder, and an empty key the whole bucket.
+    pub key: Option<String>,
+    /// For how many seconds the link is valid; a week by default.
+    pub seconds: Option<u64>,
+    /// A name that says what the link is for. Its recipients do not see it.
+    pub name: String,
+    /// A password that its recipients must enter.
+    #[schema(value_type = Option<String>)]
+    pub password: Option<Secret>,
+    /// Lets its recipients add files to the folder, up to this many bytes in total.
+    pub quota: Option<u64>,
+    /// Whether its recipients may download and list. By default they may, unless the link has a quota.
+    pub read: Option<bool>,
+}
+
+/// A stored link.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct LinkResponse {
+    /// The id by which it is revoked.
+    pub id: String,
+    /// The link. Null unless both this node and the one that created the link have the network secret.
+    pub url: Option<String>,
+    /// The path of what it opens, percent-encoded.
+    pub path: String,
+    /// Its name, which may be empty.
+    pub name: String,
+    /// The key that created it: `admin`, `root`, or the id of an issued key.
+    pub creator: String,
+    /// When it was created.
+    pub created: String,
+    /// When it expires.
+    pub until: String,
+    /// Whether it needs a password.
+    pub password: bool,
+    /// Whether it allows downloads and lists.
+    pub read: bool,
+    /// How many bytes may be uploaded with it in total, or null if it allows no uploads.
+    pub quota: Option<u64>,
+    /// How many bytes have been uploaded with it. Each file also counts with its metadata.
+    pub used: u64,
+}
+
+/// The stored links that work, and that the client may revoke.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct LinksResponse {
+    /// The links, the newest first.
+    pub links: Vec<LinkResponse>,
+    /// A base URL for other machines, as in the response that creates a link.
+    pub node: String,
+}
+
+/// A new shared link.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ShareResponse {
+    /// The id of a stored link, or null for a signed one.
+    pub id: Option<String>,
     /// The link, under the node's public URL if it has one, or else under the address that the client used. Its path
     /// and query work on every node of the same owner.
     pub url: String,

@@ -14,6 +14,7 @@
 //! | [`serve`] | the listener and the HTTP server |
 //! | [`certificate`] | the certificate for browsers |
 //! | [`pool`] | fair sharing of limited resources among clients |
+//! | [`passwords`], [`limiter`] | the passwords of visitors; the rate of an address |
 //! | [`tasks`] | work that must finish even if the client disconnects |
 //! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
 //! | [`transport`] | a client's address behind proxies, and whether its request was encrypted |
@@ -50,7 +51,9 @@ pub mod events;
 pub mod exposition;
 pub mod exposure;
 pub mod guard;
+pub mod limiter;
 pub mod logging;
+pub mod passwords;
 pub mod page;
 pub mod pool;
 pub mod preconditions;

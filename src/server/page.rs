@@ -15,7 +15,7 @@ use gossip_cdn_platform::clock::entropy;
 use crate::assets::Assets;
 
 /// The parts of a page.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Page<'a> {
     /// Its title.
     pub title: &'a str,
@@ -27,6 +27,8 @@ pub struct Page<'a> {
     pub body: &'a str,
     /// Its foot: HTML.
     pub foot: &'a str,
+    /// The absolute URL of the picture that a messenger shows with a link to the page (Open Graph).
+    pub picture: Option<&'a str>,
 }
 
 /// The content security policy of a page with that nonce; `live` allows scripts.
@@ -59,8 +61,11 @@ impl Page<'_> {
                 others.map(|asset| format!("<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/-/assets/{}\">", asset.name)).collect();
             format!("{early}<script type=\"module\" nonce=\"{nonce}\" src=\"/-/assets/{script}\"></script>")
         });
+        let preview = self.picture.map_or_else(String::new, |url| {
+            format!("<meta property=\"og:title\" content=\"{}\"><meta property=\"og:image\" content=\"{}\">", Text(self.title), Text(url))
+        });
         format!(
-            "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\
+            "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>{preview}\
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><meta name=\"color-scheme\" content=\"light dark\">\
              <link rel=\"icon\" href=\"/-/assets/icon.svg\" type=\"image/svg+xml\"><link rel=\"stylesheet\" nonce=\"{nonce}\" href=\"/-/assets/page.css\">{scripts}</head>\
              <body><a class=\"skip\" href=\"#page\">Skip to the content</a>\

@@ -52,7 +52,8 @@ pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey}
 pub use self::denial::Denial;
 pub use self::keys::{ChosenKey, KeyRequest};
 pub(crate) use self::principal::{ADMIN, ROOT};
-pub use self::principal::{Principal, Shared};
+pub use self::principal::{LinkAccess, Principal, Shared};
+pub use self::links::{LinkOptions, LinkVisit};
 pub use self::publishing::is_public;
 pub use self::sessions::{SessionId, SessionKey};
 pub use self::throttle::{FAILED_LOGINS, Throttle};

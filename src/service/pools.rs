@@ -94,10 +94,9 @@ impl Service {
         ]
     }
 
-    /// The client that the pools charge for a request, and the id of its key for the log. `link` is the creator of the
-    /// shared link in the request, if there is one.
-    pub fn identify(&self, principal: &Principal, link: Option<Creator>, address: IpAddr) -> (Client, Option<String>) {
-        let key = match (principal, link) {
+    /// The client that the pools charge for a request, and the id of its key for the log.
+    pub fn identify(&self, principal: &Principal, address: IpAddr) -> (Client, Option<String>) {
+        let key = match (principal, principal.link().and_then(|link| link.creator)) {
             (Principal::Everybody, _) => return (Client::Everybody, None),
             (Principal::Admin | Principal::AdminSession, _) | (Principal::Link(_), Some(Creator::AdminKey(_))) => ADMIN,
             (Principal::Root, _) | (Principal::Link(_), Some(Creator::RootKey(_))) => ROOT,

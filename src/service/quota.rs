@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use gossip_cdn_schema::size::Rounded;
 use gossip_cdn_protocol::model::blocks::upload::UploadId;
 use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
@@ -65,7 +66,9 @@ pub struct UploadMeter {
 
 /// A quota that a write can exceed.
 #[derive(Clone, Copy)]
-enum Limit {
+pub(crate) enum Limit {
+    /// The shared link has this many bytes left.
+    Link(u64),
     /// The key has this many bytes left.
     Key(u64),
     /// The bucket may hold this many bytes.
@@ -223,6 +226,11 @@ impl Demand {
 }
 
 impl UploadMeter {
+    /// Starts to count an upload by a link that has so many bytes left, or refuses it by its announced length.
+    pub(crate) fn of_link(left: u64, announced: Option<u64>) -> Result<Self, Error> {
+        if announced > Some(left) { Err(Limit::Link(left).into()) } else { Ok(Self { left: Some((left, Limit::Link(left))) }) }
+    }
+
     /// Counts a chunk and passes it on.
     pub fn take<B: AsRef<[u8]>>(&mut self, chunk: B) -> Result<B, Error> {
         if let Some((left, limit)) = &mut self.left {
@@ -249,7 +257,8 @@ impl From<Limit> for Error {
             Self::Quota("bucket-quota", sentence)
         };
         match limit {
-            Limit::Key(left) => LedgerError::Spent(left).into(),
+Limit::Link(left) => Self::Quota("link-quota", format!("This file does not fit: the link has {} left. Ask its sender for a new one.", Rounded(left))),
+Limit::Key(left) => LedgerError::Spent(left).into(),
             Limit::Bytes(most) => full(most, "byte"),
             Limit::Objects(most) => full(most, "object"),
         }

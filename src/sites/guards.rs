@@ -6,6 +6,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use gossip_cdn_server::passwords::Passwords;
+use gossip_cdn_server::limiter::Limiter;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::model::bucket::site::SiteRule;
@@ -16,8 +18,7 @@ use gossip_cdn_server::request::sender_of;
 use gossip_cdn_server::transport::AddressRange;
 use gossip_cdn_service::sites::SiteName;
 
-use crate::limiter::Limiter;
-use crate::passwords::Passwords;
+use crate::passwords::check_login;
 use crate::rules::Rules;
 use crate::site::SiteError;
 
@@ -101,7 +102,7 @@ impl<'a> Checks<'a> {
         for logins in guards.iter().filter_map(|guard| guard.logins.as_ref()).chain(matching.map(|password| &password.logins)) {
             self.is_restricted = true;
             self.has_password = true;
-            Box::pin(self.passwords.check(logins, self.request.headers(), self.address())).await?;
+            Box::pin(check_login(self.passwords, logins, self.request.headers(), self.address())).await?;
         }
         Ok(())
     }

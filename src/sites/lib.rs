@@ -11,7 +11,7 @@
 //! | `visit` | that path |
 //! | `site`, `rules` | a checked site; which of its rules apply to a request, as a pure function |
 //! | `file` | a site as TOML, and errors with their lines |
-//! | `guards`, `passwords`, `limiter` | lists of addresses, passwords and rates |
+//! | `guards`, `passwords` | lists of addresses, passwords and rates |
 //! | `releases`, `keeper` | which release answers a request; keeping the live one whole on this node |
 //! | `responses`, `pacing` | the headers that rules set; the memory of a response over HTTP/2 |
 //! | [`admission`] | whether a node stores a site |
@@ -23,7 +23,6 @@ mod explain;
 mod file;
 mod guards;
 mod keeper;
-mod limiter;
 mod pacing;
 mod passwords;
 mod releases;
@@ -36,6 +35,7 @@ mod visit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_cache::{Cache, Origin};
 use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_service::sites::{SiteRecord, SiteRecords};
@@ -43,7 +43,6 @@ use parking_lot::RwLock;
 
 pub use self::file::{from_toml, hash_passwords, to_toml};
 use self::keeper::Keeper;
-use self::passwords::Passwords;
 pub use self::releases::with_asked;
 pub use self::responses::{apply_file_rules, redirect};
 pub use self::rollout::Rollout;
@@ -75,7 +74,7 @@ struct Checked {
 impl Sites {
     /// The sites in those records, whose origins use that cache.
     pub fn new(records: Arc<SiteRecords>, cache: Arc<Cache>, lacks_certificate: LacksCertificate) -> Self {
-        Self { records, cache, checked: RwLock::default(), passwords: Passwords::new(), keeper: Keeper::default(), lacks_certificate }
+        Self { records, cache, checked: RwLock::default(), passwords: Passwords::default(), keeper: Keeper::default(), lacks_certificate }
     }
 
     /// An origin, by the name of its site and its own.

@@ -8,6 +8,7 @@ pub(super) mod digest;
 pub(super) mod dropped;
 pub(super) mod encoding;
 pub(super) mod events;
+mod links;
 pub(super) mod indexes;
 pub(super) mod inline;
 pub(super) mod retained;
@@ -185,6 +186,8 @@ tables! {
     43 DROPPED: &[u8; 24] => (u64, &[u8]), "dropped_v1";
     /// The summary of the records in a large database: see [`summary`].
     44 SUMMARY: u8 => &[u8], "summary_v1";
+    /// The GUIDs of the stored links.
+    45 LINKS: &[u8; 16] => (), "links_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

@@ -14,6 +14,8 @@
 
 use std::ops::Range;
 
+use gossip_cdn_service::auth::Shared;
+use gossip_cdn_protocol::model::grant::link::Token;
 use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
@@ -287,9 +289,13 @@ fn subject_of<'a>(request: &HttpRequest, found: &'a Found, query: &DownloadQuery
 fn protect_link<'a>(request: &HttpRequest, subject: Subject<'a>) -> Subject<'a> {
     let Some(link) = carried_link(request) else { return subject };
     let media_type = &subject.payload.media_type;
+    let opens_one_file = match link {
+        Token::Signed(link) => link.claims.folder.is_none(),
+        Token::Stored(_) => principal(request).link().is_some_and(|link| matches!(link.shared, Shared::Blob(_))),
+    };
     // A PDF can have scripts and links. That is harmless only if the shared link opens nothing but this file.
     let may_open =
-        disposition::is_passive(media_type, subject.in_browser) && (link.claims.folder.is_none() || !disposition::is_pdf(media_type));
+        disposition::is_passive(media_type, subject.in_browser) && (opens_one_file || !disposition::is_pdf(media_type));
     Subject { save: subject.save || !may_open, policy: ContentPolicy::Blob, ..subject }
 }
 

@@ -446,7 +446,7 @@ fn describe(
         && written.payload.as_ref().is_some_and(|payload| payload.object().is_none() && !payload.is_public_blob());
     // If the client chose the GUID, the link could open what others write to it.
     if is_private && (!request.extensions().contains::<BlobId>() || auth::may_read_target(request)) {
-        let token = service.create_link(&auth::principal(request), &Shared::Blob(written.blob), shares::WEEK)?;
+        let token = service.sign_link(&auth::principal(request), &Shared::Blob(written.blob), shares::WEEK)?;
         (described.url, described.until) = (format!("{}?{PARAMETER}={token}", described.url), Some(rfc3339(token.claims.until)));
     }
     Ok(described)
@@ -461,7 +461,7 @@ pub(crate) fn options(headers: &HeaderMap, copies: Option<Copies>) -> Result<Wri
 }
 
 /// Refuses a body that is not a whole payload.
-fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
+pub(crate) fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
     if headers.contains_key("tus-resumable") {
         return Err(Error::Invalid(
             "other-protocol",

@@ -75,6 +75,8 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 ///
 /// The response waits until a second node has the bytes. If no other node would keep them, it has the header
 /// `Durable-Copies: 1`. In a strong bucket, all requests with the same Idempotency-Key and body write at most once.
+///
+/// With `?share=` and the token of a link that takes uploads, it needs no key, replaces nothing, and returns a file name.
 #[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 201, description = "The object was created", body = BlobResponse),
@@ -118,7 +120,7 @@ pub(crate) async fn delete_object(
 }
 
 /// The object that an upload describes.
-fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
+pub(crate) fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
     if is_folder(&path.key) {
         return Err(Error::Invalid("no-key", "The path refers to a folder. Add a file name to the end of the path.".to_owned()));
     }

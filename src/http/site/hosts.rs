@@ -66,7 +66,7 @@ impl Files for SiteBucket<'_> {
         // The site opens its files as a shared link would.
         self.request
             .extensions_mut()
-            .insert(Principal::Link(Shared::Folder { bucket: self.name.record.name.clone(), prefix: series.files() }));
+            .insert(Principal::reader_of(Shared::Folder { bucket: self.name.record.name.clone(), prefix: series.files() }, None));
         auth::allow(self.request, Exposure::Public);
         Ok(())
     }

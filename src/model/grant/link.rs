@@ -1,4 +1,5 @@
-//! Shared links: URLs that open one blob or folder without a key until they expire, like the presigned URLs of S3.
+//! Shared links: URLs that open one blob or folder without a key until they expire. People get
+//! [stored links](super::stored_link). The **signed links** here cost no write, like the presigned URLs of S3.
 //!
 //! 1. A link carries a token that a node has signed. No node stores the token. All nodes of the same owner can verify
 //!    it, so a new link works on all of them immediately.
@@ -9,10 +10,12 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
 
+use super::stored_link::LinkSecret;
 use super::{Invalid, KeyId};
 use crate::ids::{BlobId, NodeId};
 use crate::item::first_eight;
@@ -27,7 +30,8 @@ pub const LINK_BIT: u64 = 1 << 63;
 pub const CREATOR_BITS: u64 = 0xffff << 47;
 
 /// The key that created a link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Creator {
     /// The admin key of the node that signed the link. The node revokes this id when the key is replaced.
     AdminKey(KeyId),
@@ -54,13 +58,30 @@ pub struct LinkClaims {
     pub nonce: u32,
 }
 
-/// The token of a shared link. Its text is a secret, so it has no `Debug`.
+/// The token of a signed link. Its text is a secret, so it has no `Debug`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct SignedLink {
     /// What the token claims.
     pub claims: LinkClaims,
     /// The signer's signature of [`LinkClaims::signed_bytes`].
     pub signature: Signature,
+}
+
+/// The value of [`PARAMETER`]. The two kinds differ in their length.
+#[derive(Clone, Copy)]
+pub enum Token {
+    /// It carries its own proof.
+    Signed(SignedLink),
+    /// It leads to a record.
+    Stored(LinkSecret),
+}
+
+impl FromStr for Token {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        text.parse().map(Self::Stored).or_else(|_| text.parse().map(Self::Signed))
+    }
 }
 
 impl Creator {

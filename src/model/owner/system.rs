@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::grant::stored_link::StoredLink;
 use crate::bucket::events::{BucketEvent, is_webhook_name};
 use crate::grant::Secret;
 use crate::ids::{BlobId, NodeId};
@@ -22,6 +23,8 @@ pub enum SystemRecord {
     Settings(OwnerSettings),
     /// It is deleted when its events are delivered.
     Events(EventBatch),
+    /// It is deleted when the link is revoked, or some time after it has ended.
+    Link(StoredLink),
 }
 
 /// The settings of an owner that belong to no bucket.
@@ -83,6 +86,7 @@ impl SystemRecord {
         match self {
             Self::Settings(_) => OwnerSettings::blob(owner),
             Self::Events(batch) => batch.blob(owner),
+Self::Link(link) => link.id().blob(owner),
         }
     }
 
@@ -91,6 +95,7 @@ impl SystemRecord {
         match self {
             Self::Settings(settings) => settings.webhooks.keys().all(|name| is_webhook_name(name)),
             Self::Events(batch) => is_webhook_name(&batch.webhook) && !batch.events.is_empty(),
+Self::Link(link) => link.path.starts_with('/'),
         }
     }
 }

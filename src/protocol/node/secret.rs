@@ -10,7 +10,6 @@
 //!    are invalid.
 
 use crate::model::admission::NodeCredentials;
-use crate::model::grant::IssuedKey;
 use crate::model::member::Member;
 use crate::node::Node;
 use crate::store::Store;
@@ -64,12 +63,12 @@ impl<S: Store> Node<S> {
         self.membership.nodes_of(self.membership.me().owner()).filter(|member| member.is_expelled())
     }
 
-    /// Whether a node that is no longer a member knows the secret of that access key.
-    pub(super) fn is_exposed(&self, key: &IssuedKey) -> bool {
-        if key.owner_key == self.owner_fingerprint() {
-            return key.expulsions < self.expulsions();
+    /// Whether a node that is no longer a member knows the secrets of that generation of access keys and links.
+    pub(super) fn is_exposed(&self, (owner_key, expulsions): (u32, usize)) -> bool {
+        if owner_key == self.owner_fingerprint() {
+            return expulsions < self.expulsions();
         }
         let former = self.credentials.as_ref().and_then(|credentials| credentials.node.former.as_ref());
-        former.is_none_or(|(network, _)| network.key.fingerprint() != key.owner_key) || key.expulsions < self.expelled_nodes().count()
+        former.is_none_or(|(network, _)| network.key.fingerprint() != owner_key) || expulsions < self.expelled_nodes().count()
     }
 }

@@ -16,6 +16,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::model::grant::stored_link::StoredLink;
 use crate::calls::{ClientCall, Target};
 use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
@@ -328,7 +329,7 @@ impl<S: Store> Node<S> {
         if now.wall >= key.until {
             return Err(Invalid::Expired(key.until));
         }
-        if self.is_exposed(key) { Err(Invalid::Exposed) } else { Ok(()) }
+        if self.is_exposed((key.owner_key, key.expulsions)) { Err(Invalid::Exposed) } else { Ok(()) }
     }
 
     /// Checks that a link has not expired, and that neither it nor its creator is revoked. The caller checks the rest.
@@ -339,6 +340,19 @@ impl<S: Store> Node<S> {
         }
         let is_revoked = self.ledger.is_revoked(token.id(), until) || self.ledger.is_revoked(token.claims.creator.id(), until);
         if is_revoked { Err(Invalid::Revoked) } else { Ok(()) }
+    }
+
+    /// Checks that a stored link has not ended with its creator, an expulsion or its time. The caller checks the rest.
+    pub fn check_stored_link(&self, link: &StoredLink, now: Now) -> Result<(), Invalid> {
+        if now.wall >= link.until {
+            Err(Invalid::Expired(link.until))
+        } else if self.ledger.is_revoked(link.creator.id(), link.until) {
+            Err(Invalid::Revoked)
+        } else if self.is_exposed(link.generation) {
+            Err(Invalid::Exposed)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a node belongs to this node's owner, and is neither expelled nor outdated. An open network has no

@@ -91,7 +91,7 @@ impl Service {
         Ok(())
     }
 
-    pub(super) fn owner_key(&self) -> Result<OwnerKey, Error> {
+    pub(crate) fn owner_key(&self) -> Result<OwnerKey, Error> {
         self.require_locked()?;
         let why = "This node was invited, and does not have the network secret. Use a node that has it.";
         let key = self.store.identity().node_credentials.and_then(|credentials| credentials.owner_key());

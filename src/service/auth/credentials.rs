@@ -14,6 +14,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_server::passwords::Passwords;
+use tokio::sync::Mutex;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
@@ -68,6 +70,9 @@ pub struct AuthState {
     /// The failed logins.
     pub throttle: Throttle,
     pub(super) leaks: LeakGuard,
+    pub(super) link_passwords: Passwords,
+    /// Held while an upload is charged to a link, so that only other nodes compete for the link's record.
+    pub(super) charging: Mutex<()>,
 }
 
 impl AuthState {
@@ -78,7 +83,7 @@ impl AuthState {
             signatures_verified: Counter::default(),
             plain_keys: Counter::default(),
             throttle: Throttle::new(failed_logins),
-            leaks: LeakGuard::new(),
+            leaks: LeakGuard::new(), link_passwords: Passwords::default(), charging: Mutex::default(),
         }
     }
 }

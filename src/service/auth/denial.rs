@@ -16,6 +16,10 @@ pub enum Denial {
     Key(Invalid),
     /// The client's shared link is not valid.
     Link(Invalid),
+    /// The client's shared link has a password, and the client has sent none or a wrong one.
+    LinkPassword,
+    /// Too many wrong passwords have come from the client's address. It has to wait for that many seconds.
+    TooManyGuesses(u32),
     /// The client's key lacks that right on the resource.
     Lacks(Right),
     /// The client's key may create objects, and this one exists.
@@ -71,19 +75,9 @@ impl Denial {
                 "This key is no longer valid, because a node that knew its secret was expelled or the network secret was \
                  replaced. Ask for a new one.",
             ),
-            Self::Link(Invalid::Unknown) => {
-                forbidden("link", "This link is not valid. Check that you have copied all of it, or ask its sender for a new one.")
-            }
-            Self::Link(Invalid::Foreign) => forbidden(
-                "link-foreign",
-                "This link was created for another server, or before its secret was replaced. Ask its sender for a new one.",
-            ),
-            Self::Link(Invalid::Expired(at)) => {
-                forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
-            }
-            Self::Link(Invalid::Revoked | Invalid::Exposed) => {
-                forbidden("link-revoked", "This link was revoked. Ask its sender for a new one.")
-            }
+            Self::Link(why) => describe_link(why),
+            Self::LinkPassword => unauthenticated("link-password", "This link needs its password. With curl, add -u :PASSWORD."),
+            Self::TooManyGuesses(seconds) => (ErrorKind::Throttled(seconds), "too-many-guesses", "Too many wrong passwords. Wait a minute.".to_owned()),
             Self::Lacks(Right::Lock) => forbidden(
                 "right",
                 "This retention or legal hold needs the lock right. Issue a key that has it, for example with `gossip-cdn key create \
@@ -158,4 +152,23 @@ impl Denial {
             ),
         }
     }
+}
+
+fn describe_link(why: Invalid) -> (ErrorKind, &'static str, String) {
+    let forbidden = |code, sentence: &str| (ErrorKind::Forbidden, code, sentence.to_owned());
+    match why {
+            Invalid::Unknown => {
+                forbidden("link", "This link is not valid. Check that you have copied all of it, or ask its sender for a new one.")
+            }
+            Invalid::Foreign => forbidden(
+                "link-foreign",
+                "This link was created for another server, or before its secret was replaced. Ask its sender for a new one.",
+            ),
+            Invalid::Expired(at) => {
+                forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
+            }
+            Invalid::Revoked | Invalid::Exposed => {
+                forbidden("link-revoked", "This link was revoked. Ask its sender for a new one.")
+            }
+}
 }

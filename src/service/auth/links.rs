@@ -5,26 +5,44 @@
 //! 2. A node verifies each signature once and caches the result. It checks expiry and revocation on every request.
 //! 3. A link never outlives its bucket. Its target depends on the bucket's incarnation, so it opens nothing in a later
 //!    bucket of the same name.
+//!
+//! This module has the signed links, and what both kinds share. `stored` and `uploads` have the rest.
+
+mod stored;
+mod uploads;
 
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
-use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, SignedLink};
+use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, SignedLink, Token};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::{Invalid, NEVER};
 use gossip_cdn_protocol::model::object::{Object, ObjectError};
 use gossip_cdn_protocol::model::signing::Signature;
-use gossip_cdn_protocol::{BlobId, PublicKey};
+use gossip_cdn_protocol::{BlobId, PublicKey, WallTime};
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::request::Sender;
 use uuid::Uuid;
 
+pub use self::stored::LinkOptions;
 use super::{AuthState, Denial, Principal, Resource, Shared};
 use crate::barriers::Freshness;
 use crate::buckets::Bucket;
 use crate::{Error, Service};
 
+/// What a client has sent with a shared link.
+pub struct LinkVisit<'a> {
+    /// The token in the URL.
+    pub token: &'a str,
+    /// The link's password.
+    pub password: Option<&'a str>,
+    /// The pass that the client has got for that password earlier.
+    pub pass: Option<&'a str>,
+    /// Where the request comes from.
+    pub sender: Sender,
+}
+
 impl Service {
-    /// Makes sure that the bucket of what is to be shared has an incarnation, which [`Self::create_link`] needs.
+    /// Makes sure that the bucket of what is to be shared has an incarnation, which [`Self::sign_link`] needs.
     pub async fn prepare_link(&self, shared: &Shared) -> Result<(), Error> {
         let name = match shared {
             Shared::Folder { bucket, .. } => Some(bucket.clone()),
@@ -38,20 +56,15 @@ impl Service {
 
     /// Signs a link that is valid for that many seconds. The caller has checked that the principal may read what it
     /// shares, or has just uploaded it.
-    pub fn create_link(&self, principal: &Principal, shared: &Shared, seconds: u64) -> Result<SignedLink, Error> {
+    pub fn sign_link(&self, principal: &Principal, shared: &Shared, seconds: u64) -> Result<SignedLink, Error> {
         let creator = self.creator(principal)?;
         let (identity, random) = (self.store.identity(), clock::random_bytes().map_err(Error::internal)?);
         let claims = LinkClaims {
             target: self.target_of(shared)?,
-            until: self.expiry(seconds)?.min(principal.issued_key().map_or(NEVER, |key| key.until)),
+            until: self.end_of_link(principal, seconds)?,
             creator,
             signer: identity.id,
-            folder: match shared {
-                Shared::Blob(_) => None,
-                Shared::Folder { prefix, .. } => {
-                    Some(prefix.len().try_into().ok().filter(|length| *length < u16::MAX).ok_or(Error::Object(ObjectError::Key))?)
-                }
-            },
+folder: folder_length(shared)?,
             nonce: u32::from_be_bytes(random),
         };
         Ok(claims.sign(&identity.secret.into()))
@@ -59,25 +72,21 @@ impl Service {
 
     /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`] and not an error,
     /// because the resource may be public. A valid one passes the request's barrier.
-    pub async fn authenticate_link(
-        &self,
-        token: &str,
-        resource: Resource<'_>,
-        sender: Sender,
-        freshness: &Freshness,
-    ) -> Result<Principal, Error> {
-        let verdict = match token.parse() {
-            Ok(token) => self.verify_link(token, resource, freshness).await?,
-            Err(why) => Err(why),
+    pub async fn authenticate_link(&self, visit: &LinkVisit<'_>, resource: Resource<'_>, freshness: &Freshness) -> Result<Principal, Error> {
+        let verdict = match visit.token.parse() {
+            Ok(Token::Signed(token)) => self.verify_signed_link(token, resource, freshness).await,
+            Ok(Token::Stored(secret)) => self.verify_stored_link(secret, visit, resource, freshness).await,
+            Err(why) => Err(Denial::Link(why).into()),
         };
-        if let Err(why) = verdict {
-            self.on_invalid(why, sender, None).await;
+        let Err(Error::Denied(denial)) = verdict else { return verdict };
+        if let Denial::Link(why) = denial {
+            self.on_invalid(why, visit.sender, None).await;
         }
-        Ok(verdict.map_or_else(|why| Principal::Rejected(Denial::Link(why)), Principal::Link))
+        Ok(Principal::Rejected(denial))
     }
 
-    /// Revokes one link. An administrator may revoke any link, and every other key only the links that it created.
-    pub async fn revoke_link(&self, principal: &Principal, token: &SignedLink) -> Result<(), Error> {
+    /// Revokes a signed link. An administrator may revoke any link, and every other key only the links that it created.
+    pub async fn revoke_signed_link(&self, principal: &Principal, token: &SignedLink) -> Result<(), Error> {
         let (claims, is_admin) = (token.claims, self.allows(principal, Right::Admin, Resource::Node));
         if self.creator(principal)? != claims.creator && !is_admin {
             return Err(principal.refusal(Right::Admin).into());
@@ -90,23 +99,21 @@ impl Service {
         }
     }
 
-    /// What a token opens, if it is valid for the resource.
-    async fn verify_link(
-        &self,
-        token: SignedLink,
-        resource: Resource<'_>,
-        freshness: &Freshness,
-    ) -> Result<Result<Shared, Invalid>, Error> {
-        if let Err(why) = self.check_token(token).await? {
-            return Ok(Err(why));
-        }
+    async fn verify_signed_link(&self, token: SignedLink, resource: Resource<'_>, freshness: &Freshness) -> Result<Principal, Error> {
+        self.check_token(token).await?.map_err(Denial::Link)?;
         // The bucket may have been replaced, and only a record tells in which folder the object of a GUID is.
         self.barriers.before_read(freshness, resource).await?;
+        let LinkClaims { target, folder, creator, .. } = token.claims;
+        Ok(Principal::reader_of(self.shared_by(target, folder, resource)?, Some(creator)))
+    }
+
+    /// What a link with that target opens. Fails unless the resource is part of it.
+    fn shared_by(&self, target: BlobId, folder: Option<u16>, resource: Resource<'_>) -> Result<Shared, Error> {
         let claimed = match resource {
-            Resource::Object(owner, bucket, key) if owner == self.buckets.owner => self.claimed(&token, bucket, key)?,
+            Resource::Object(owner, bucket, key) if owner == self.buckets.owner => self.claimed(folder, bucket, key)?,
             Resource::Blob(blob) => match self.object_of(blob)? {
-                Some(object) => self.claimed(&token, &object.bucket, &object.key)?,
-                None => token.claims.folder.is_none().then_some((Shared::Blob(blob), blob)),
+                Some(object) => self.claimed(folder, &object.bucket, &object.key)?,
+                None => folder.is_none().then_some((Shared::Blob(blob), blob)),
             },
             Resource::Object(..)
             | Resource::Listing(..)
@@ -116,12 +123,12 @@ impl Service {
             | Resource::Membership
             | Resource::OwnerKey => None,
         };
-        Ok(claimed.filter(|(_, target)| *target == token.claims.target).map(|(shared, _)| shared).ok_or(Invalid::Unknown))
+        Ok(claimed.filter(|(_, needed)| *needed == target).map(|(shared, _)| shared).ok_or(Denial::Link(Invalid::Unknown))?)
     }
 
     /// What the token must have been made for if it is to open that object, and the target that it would then have.
-    fn claimed(&self, token: &SignedLink, bucket: &str, key: &str) -> Result<Option<(Shared, BlobId)>, Error> {
-        let (shared, name) = match token.claims.folder {
+    fn claimed(&self, folder: Option<u16>, bucket: &str, key: &str) -> Result<Option<(Shared, BlobId)>, Error> {
+        let (shared, name) = match folder {
             None => (Shared::Blob(self.buckets.id(bucket, key)), key),
             Some(length) => {
                 let Some(prefix) = key.get(..length.into()).filter(|prefix| is_folder(prefix)) else { return Ok(None) };
@@ -144,6 +151,10 @@ impl Service {
             (Ok(()), Creator::Issued(id)) => self.check_key(id).await,
             (verdict, _) => Ok(verdict),
         }
+    }
+
+    fn end_of_link(&self, creator: &Principal, seconds: u64) -> Result<WallTime, Error> {
+        Ok(self.expiry(seconds)?.min(creator.issued_key().map_or(NEVER, |key| key.until)))
     }
 
     fn creator(&self, principal: &Principal) -> Result<Creator, Error> {
@@ -186,6 +197,12 @@ impl Service {
         }
         Ok(self.store.blob(blob)?.unwrap_or_default().payloads().find_map(|payload| payload.object().cloned()))
     }
+}
+
+/// See [`LinkClaims::folder`].
+fn folder_length(shared: &Shared) -> Result<Option<u16>, Error> {
+    let Shared::Folder { prefix, .. } = shared else { return Ok(None) };
+    prefix.len().try_into().ok().filter(|length| *length < u16::MAX).map(Some).ok_or(Error::Object(ObjectError::Key))
 }
 
 impl AuthState {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use gossip_cdn_protocol::model::grant::stored_link::LinkId;
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::grant::IssuedKey;
-use gossip_cdn_protocol::model::grant::link::LINK_BIT;
+use gossip_cdn_protocol::model::grant::link::{Creator, LINK_BIT};
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 
 use super::{Denial, Exposure, Resource};
@@ -31,9 +32,22 @@ pub enum Principal {
     /// A key from the ledger.
     Issued(Arc<IssuedKey>),
     /// A shared link.
-    Link(Shared),
+    Link(Arc<LinkAccess>),
     /// A credential that is not valid. Its sender may do what an anonymous client may.
     Rejected(Denial),
+}
+
+/// What the holder of a shared link may do.
+#[derive(Debug)]
+pub struct LinkAccess {
+    /// Where the link applies.
+    pub shared: Shared,
+    /// The key that created the link; `None` for the visitor of a site.
+    pub creator: Option<Creator>,
+    /// Whether it allows downloads and lists.
+    pub may_read: bool,
+    /// The link, if it allows uploads. That is no [`Right`], so only [`crate::Service::upload_by_link`] honours it.
+    pub uploads: Option<LinkId>,
 }
 
 /// What a shared link opens. An object or folder always belongs to this node's owner.
@@ -51,6 +65,21 @@ pub enum Shared {
 }
 
 impl Principal {
+    /// The holder of a link that only reads.
+    pub fn reader_of(shared: Shared, creator: Option<Creator>) -> Self {
+        Self::Link(Arc::new(LinkAccess { shared, creator, may_read: true, uploads: None }))
+    }
+
+    /// What the client's shared link allows, if it has a valid one.
+    pub fn link(&self) -> Option<&LinkAccess> {
+        if let Self::Link(link) = self { Some(link) } else { None }
+    }
+
+    /// Whether the client has a link that allows uploads.
+    pub fn has_upload_link(&self) -> bool {
+        self.link().is_some_and(|link| link.uploads.is_some())
+    }
+
     /// The key, if the client sent an issued one.
     pub fn issued_key(&self) -> Option<&IssuedKey> {
         if let Self::Issued(key) = self { Some(key) } else { None }
@@ -81,7 +110,7 @@ impl Principal {
             (Self::Root | Self::Issued(_), Resource::Membership) => Err(Denial::NeedsAdminKey),
             (Self::Admin | Self::AdminSession | Self::Root, _) => Ok(Exposure::Private),
             (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
-            (Self::Link(shared), _) if right.is_reading() && shared.opens(resource) => Ok(Exposure::Shared),
+            (Self::Link(link), _) if right.is_reading() && link.may_read && link.shared.opens(resource) => Ok(Exposure::Shared),
             _ => Err(self.refusal(right)),
         }
     }
@@ -97,7 +126,7 @@ impl Principal {
 }
 
 impl Shared {
-    fn opens(&self, resource: Resource<'_>) -> bool {
+    pub(super) fn opens(&self, resource: Resource<'_>) -> bool {
         match (self, resource) {
             (Self::Blob(shared), Resource::Blob(blob)) => *shared == blob,
             (Self::Blob(shared), Resource::Object(owner, bucket, key)) => *shared == BlobId::of_key(owner, bucket, key),

@@ -166,7 +166,7 @@ impl Service {
             && let Some(Retention { mode: LockMode::Governance, until }) = locked.retention
             && until > now
         {
-            let (_, key) = self.identify(author, None, Sender::default().address);
+            let (_, key) = self.identify(author, Sender::default().address);
             let version = locked.version_id();
             tracing::warn!(target: AUDIT, key, bucket, object, %version, until = rfc3339(until), "governance mode is bypassed to {edit}");
         }

@@ -4,16 +4,17 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use gossip_cdn_server::pool::subnet_of;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::pool::subnet_of;
 
 /// The most addresses that are remembered: about 3 MiB. Beyond that all are forgotten, which locks nobody out.
 const MAX_ADDRESSES: usize = 65_536;
 
 /// Lets each address have `count` events at once, and then so many in each `period`.
 #[derive(Debug)]
-pub(crate) struct Limiter {
+pub struct Limiter {
     period: Duration,
     /// The period divided by the count.
     interval: Duration,
@@ -23,12 +24,12 @@ pub(crate) struct Limiter {
 
 impl Limiter {
     /// `count` must be at least 1.
-    pub(crate) fn new(count: u32, period: Duration) -> Self {
+    pub fn new(count: u32, period: Duration) -> Self {
         Self { period, interval: period / count, full_at: Mutex::default() }
     }
 
     /// Counts an event, or tells how long the address has to wait for its next one.
-    pub(crate) fn take(&self, address: IpAddr) -> Result<(), Duration> {
+    pub fn take(&self, address: IpAddr) -> Result<(), Duration> {
         let now = Instant::now();
         let mut all = self.full_at.lock();
         if all.len() >= MAX_ADDRESSES {
@@ -47,7 +48,7 @@ impl Limiter {
     }
 
     /// Takes back an event that has turned out not to count.
-    pub(crate) fn refund(&self, address: IpAddr) {
+    pub fn refund(&self, address: IpAddr) {
         if let Some(full_at) = self.full_at.lock().get_mut(&subnet_of(address)) {
             *full_at -= self.interval;
         }

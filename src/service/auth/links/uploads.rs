@@ -1,0 +1,128 @@
+//! Uploads by a shared link (proposal 0072).
+//!
+//! 1. An upload never replaces a file. If its name is taken, it gets another one, so it does not learn of that file.
+//! 2. It is charged to the link's record by compare-and-swap before it is published. So all nodes together keep the
+//!    quota, and an upload that is still arriving ends with its link.
+//! 3. It publishes nothing: it lands only in a private folder, and keeps no header but its thumbnail.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use gossip_cdn_platform::clock;
+use gossip_cdn_protocol::model::condition::{Condition, Precondition};
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::stored_link::{LinkId, StoredLink};
+use gossip_cdn_protocol::model::object::{Object, THUMBNAIL_HEADERS};
+use gossip_cdn_schema::keys::base_name;
+use gossip_cdn_server::pool::Client;
+use gossip_cdn_store::record_cost;
+
+use crate::auth::{Denial, Principal, Resource, Shared};
+use crate::blobs::{Arrived, Shape, WriteOptions};
+use crate::buckets::{Bucket, RequiredBucket};
+use crate::media::TypeDetector;
+use crate::quota::{Limit, UploadMeter, limited_key};
+use crate::{Error, ErrorKind, Service};
+
+/// How often a charge is tried while other nodes keep coming first.
+const TRIES: u64 = 50;
+
+impl Service {
+    /// Stores a file for the holder of a link, and returns the key that it has got. `length` is the announced one.
+    pub async fn upload_by_link(
+        &self,
+        (author, client): (&Principal, Client),
+        mut object: Object,
+        length: Option<u64>,
+        chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
+    ) -> Result<String, Error> {
+        let access = author.link().filter(|link| link.shared.opens(Resource::Object(self.buckets.owner, &object.bucket, &object.key)));
+        let id = access.and_then(|link| link.uploads).ok_or_else(|| author.refusal(Right::Create))?;
+        self.settings.unconfirmed.check()?;
+        if let Some(name) = object.headers.keys().find(|name| !THUMBNAIL_HEADERS.contains(&name.as_str())) {
+            return Err(Error::Invalid("bad-header", format!("An upload by a link cannot have the header {name}.")));
+        }
+        let incarnation = self.private_bucket(&object)?.incarnation.ok_or(Error::UnknownBucket)?;
+        // The cost must not tell whether the name was taken.
+        let overhead = record_cost("", Some(&object));
+        object.key = self.free_key(&object)?;
+
+        let quotas = &self.blobs.quotas;
+        self.blobs.check_size(length.unwrap_or(0))?;
+        let mut of_link = UploadMeter::of_link(self.stored_link(id)?.map_err(Denial::Link)?.bytes_left(), length)?;
+        let mut of_bucket = quotas.meter(author, length, || Some(quotas.demand_of(&object))).await?;
+        let mut detector = TypeDetector::new(None, Some(base_name(&object.key)))?;
+        let chunks = chunks.inspect_ok(|chunk| detector.read(chunk)).map(|chunk| of_bucket.take(of_link.take(chunk?)?));
+        let options = WriteOptions { condition: Condition(vec![Precondition::Absent]), ..WriteOptions::default() };
+        let target = self.blobs.target(Some(self.buckets.id(&object.bucket, &object.key)), Some(&object.bucket), &options)?;
+        let permit = self.blobs.admit(client, length.unwrap_or(0)).await?;
+        let kept = self.blobs.receive(target, Some(&object), Shape::DigestedFile, chunks).await?;
+        drop(permit);
+
+        let (key, cost) = (object.key.clone(), overhead + kept.extent.size);
+        self.private_bucket(&object)?;
+        self.change_use(id, |link| if cost <= link.bytes_left() { Ok(link.used + cost) } else { Err(Limit::Link(link.bytes_left()).into()) }).await?;
+        let arrived = Arrived::of_object(kept, detector.media_type(), object, author.clone());
+        let Err(error) = self.buckets.put(arrived, options, RequiredBucket::Incarnation(incarnation, None)).await else { return Ok(key) };
+        // After any other error, the file may have been stored.
+        if matches!(error.describe().0, ErrorKind::Precondition(_) | ErrorKind::QuotaExceeded) {
+            self.change_use(id, |link| Ok(link.used.saturating_sub(cost))).await?;
+        }
+        let taken = "Another upload has taken this name in the meantime. Send the file again.";
+        Err(if matches!(error, Error::Precondition(_)) { Error::Busy(1, taken.to_owned()) } else { error })
+    }
+
+    /// Checks that the principal may let others upload there.
+    pub(super) fn authorize_upload_link(&self, principal: &Principal, shared: &Shared) -> Result<(), Error> {
+        let Shared::Folder { bucket, prefix } = shared else {
+            return Err(Error::Invalid("bad-link", "Only the link of a folder can take uploads. End its name with a slash.".to_owned()));
+        };
+        self.authorize(principal, Right::Create, Resource::Object(self.buckets.owner, bucket, prefix))?;
+        if limited_key(principal).is_some() {
+            return Err(Error::Conflict("limited-key", "A key with a quota of its own cannot create a link for uploads.".to_owned()));
+        }
+        self.private_bucket(&Object::new(bucket, prefix)).map(drop)
+    }
+
+    /// The bucket of an object. Fails unless a stranger may put a file there.
+    fn private_bucket(&self, object: &Object) -> Result<Bucket, Error> {
+        let bucket = self.buckets.bucket(&object.bucket)?.ok_or(Error::UnknownBucket)?;
+        let why = if bucket.config.is_public_key(&object.key) || bucket.config.site.is_some() || object.is_of_release() {
+            "A link takes no uploads into a public folder or a site, because they would be published. Use a private folder."
+        } else if !self.barriers.is_strong(Resource::Bucket(&bucket.name))? {
+            "A link takes no uploads into an eventual bucket, because they could replace files. Use a strong bucket."
+        } else {
+            return Ok(bucket);
+        };
+        Err(Error::Conflict("no-uploads", why.to_owned()))
+    }
+
+    /// The object's key or, if that is taken, one such as `IMG_4000-3f9a1c.HEIC`. Fails for a key that is too long for
+    /// that, whether or not it is taken.
+    fn free_key(&self, Object { bucket, key, .. }: &Object) -> Result<String, Error> {
+        let extension = base_name(key).rsplit_once('.').filter(|(stem, _)| !stem.is_empty()).map_or(0, |(_, extension)| extension.len() + 1);
+        let (stem, extension) = key.split_at(key.len() - extension);
+        let other = format!("{stem}-{:06x}{extension}", u32::from_be_bytes(clock::random_bytes().map_err(Error::internal)?) >> 8);
+        Object::new(bucket, &other).validate().map_err(Error::Object)?;
+        Ok(if self.buckets.object(bucket, key)?.is_some() { other } else { key.clone() })
+    }
+
+    /// Sets the bytes that a link has used, atomically. Fails if the link has ended.
+    async fn change_use(&self, id: LinkId, used: impl Fn(&StoredLink) -> Result<u64, Error>) -> Result<(), Error> {
+        // In a minority, each upload fails here instead of waiting for its turn to fail.
+        self.barriers.pass().await?;
+        let _turn = self.auth.charging.lock().await;
+        for attempt in 0..TRIES {
+            let record = self.store.blob(id.blob(self.buckets.owner))?.unwrap_or_default();
+            let link = StoredLink::of(&record).map_err(Denial::Link)?;
+            self.check_stored_link(link).await?;
+            match self.write_link(StoredLink { used: used(link)?, ..link.clone() }, Precondition::Clock(record.join())).await {
+                Err(Error::Precondition(_)) => tokio::time::sleep(Duration::from_millis(attempt)).await,
+                result => return result,
+            }
+            self.barriers.pass().await?;
+        }
+        Err(Error::Busy(1, "Many files are being uploaded with this link. Try again.".to_owned()))
+    }
+}
