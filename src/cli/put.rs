@@ -58,7 +58,7 @@ pub struct PutArgs {
     /// With --to: afterwards delete the files in that folder of the bucket that were not among the given ones
     #[arg(long, requires = "to")]
     delete: bool,
-    /// With --to: send no thumbnails with pictures. Every node stores every thumbnail, at up to 8 KB each
+    /// With --to: send no thumbnails with pictures. Every node stores every thumbnail, at up to 23 KB each
     #[arg(long, requires = "to")]
     no_thumbnails: bool,
     /// Allow anyone to read the new blobs, or with --to all files in that folder of the bucket
@@ -275,7 +275,7 @@ async fn upload_one(
         method,
         route,
         content: source.path.clone().map_or(Content::StandardInput, Content::File),
-        headers: Vec::from_iter(thumbnail_header(screen, order, &source).await),
+        headers: thumbnail_headers(screen, order, &source).await,
         wait: Duration::from_secs(order.timeout),
         progress: Rc::new(move |sent| progress.set_position(sent)),
     };
@@ -288,15 +288,15 @@ async fn upload_one(
     })
 }
 
-/// The header with the thumbnail of a picture, if this upload gets one. A damaged picture is uploaded without it.
+/// The headers with the thumbnail of a picture, if this upload gets one. A damaged picture is uploaded without it.
 #[cfg_attr(not(feature = "thumbnails"), expect(unused_variables, reason = "this build decodes no pictures"))]
-async fn thumbnail_header(screen: &Screen, order: &UploadOrder, source: &UploadSource) -> Option<(&'static str, String)> {
+async fn thumbnail_headers(screen: &Screen, order: &UploadOrder, source: &UploadSource) -> Vec<(&'static str, String)> {
     #[cfg(feature = "thumbnails")]
     if let Some(path) = source.path.as_ref().filter(|_| order.has_thumbnails) {
         let report = |error: &_| screen.note(&printable(&format!("{} gets no thumbnail: {error}", path.display())));
-        return thumbnail::header(path.clone()).await.inspect_err(report).ok()?;
+        return thumbnail::headers(path.clone()).await.inspect_err(report).unwrap_or_default();
     }
-    None
+    Vec::new()
 }
 
 /// The method and the path of an upload.

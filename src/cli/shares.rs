@@ -92,7 +92,9 @@ fn target(text: &str) -> Result<Target, String> {
     match text.parse()? {
         Operand::Path(path) => Ok(Target::InBucket(path)),
         Operand::Blob(BlobName::Id(blob)) => Ok(Target::Blob(blob.id)),
-        Operand::Blob(BlobName::Key { .. }) => Err("this link names an owner; for a file in one of your own buckets, use BUCKET/PATH".into()),
+        Operand::Blob(BlobName::Key { .. }) => {
+            Err("this link names an owner; for a file in one of your own buckets, use BUCKET/PATH".into())
+        }
     }
 }
 
@@ -102,7 +104,9 @@ fn route_of_link(text: &str) -> Result<String, &'static str> {
         return Ok(format!("/-/links/{id}"));
     }
     let token = share_token(split_link(text).1).filter(|token| token.parse::<Token>().is_ok());
-    token.map(|token| format!("/shares/{token}")).ok_or("expected an id from `gossip-cdn share ls`, or a complete shared link with its ?share=")
+    token
+        .map(|token| format!("/shares/{token}"))
+        .ok_or("expected an id from `gossip-cdn share ls`, or a complete shared link with its ?share=")
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: ShareArgs) -> Outcome {

@@ -153,7 +153,7 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
         None if status == StatusCode::NO_CONTENT && request.method() == Method::OPTIONS => {}
         None => *response = HttpResponse::from_error(problem(&Error::internal("the route declares no right"))),
     }
-passes::set_cookie(request, response);
+    passes::set_cookie(request, response);
     if status == StatusCode::PRECONDITION_FAILED && !may_read_target(request) {
         // The entity tag is the hash of the content.
         response.headers_mut().remove(header::ETAG);
@@ -231,10 +231,13 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
     };
     if let Some(token) = link_token(request).filter(|_| is_upload || !service.allows(&principal, Right::Read, wanted)) {
         let freshness = if accepts_stale(request) { Freshness::stale() } else { Freshness::latest() };
-        principal = service.authenticate_link(&LinkVisit { token, password, pass: passes::sent(request), sender }, resource, &freshness).await?;
+        principal =
+            service.authenticate_link(&LinkVisit { token, password, pass: passes::sent(request), sender }, resource, &freshness).await?;
         if matches!(principal, Principal::Link(_)) {
-request.extensions_mut().insert(Rc::new(freshness));
-if password.is_some() { passes::issue(request, service); }
+            request.extensions_mut().insert(Rc::new(freshness));
+            if password.is_some() {
+                passes::issue(request, service);
+            }
         }
     } else if let Resource::Blob(blob) = resource
         && !blob.is_of_key()

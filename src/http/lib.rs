@@ -202,7 +202,10 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(admin::webhooks::reset_webhook);
     routes.add(admin::setup::export);
     routes.add(admin::setup::apply);
-routes.add(shares::create_link);routes.add(shares::list_links);routes.add(shares::revoke_link);routes.add(shares::share);
+    routes.add(shares::create_link);
+    routes.add(shares::list_links);
+    routes.add(shares::revoke_link);
+    routes.add(shares::share);
     routes.add(shares::unshare);
     routes.add(messages::list);
     // Before `messages::one`, which takes any name.
@@ -225,7 +228,9 @@ routes.add(shares::create_link);routes.add(shares::list_links);routes.add(shares
     routes.add(buckets::imports::put_import);
     routes.add(buckets::imports::compare);
     // Last, so that a key never hides another route.
-routes.config.route("/{bucket}/{key:.*}", shares::uploads::upload_route());routes.config.route("/{bucket}/{key:.*}", shares::uploads::form_route());routes.add(objects::read_object);
+    routes.config.route("/{bucket}/{key:.*}", shares::uploads::upload_route());
+    routes.config.route("/{bucket}/{key:.*}", shares::uploads::form_route());
+    routes.add(objects::read_object);
     routes.add(objects::put_object);
     routes.add(objects::delete_object);
     routes.add(objects::preflight_object);

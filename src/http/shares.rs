@@ -6,10 +6,10 @@ use std::fmt::Display;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
-use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_protocol::model::grant::link::{Creator, PARAMETER, Token};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_schema::access::{LinkRequest, LinkResponse, LinksResponse, ShareResponse};
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::links::link_of;
@@ -19,10 +19,10 @@ use gossip_cdn_service::auth::{Denial, Exposure, LinkOptions, Principal, Resourc
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::body::JsonBody;
 use crate::NO_STORE;
 use crate::auth::may::AnyKey;
 use crate::auth::{self, audit, freshness};
+use crate::body::JsonBody;
 use crate::errors::HttpError;
 use crate::links::base_url_of;
 
@@ -50,7 +50,12 @@ pub(crate) struct ShareQuery {
     (status = 409, description = "The node is open, the folder takes no uploads, or there are too many links", content_type = "application/problem+json"),
     (status = 503, description = "Too few voting nodes are reachable", content_type = "application/problem+json")))]
 #[post("/-/links")]
-pub(crate) async fn create_link(AnyKey(principal): AnyKey, request: HttpRequest, JsonBody(body): JsonBody<LinkRequest>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn create_link(
+    AnyKey(principal): AnyKey,
+    request: HttpRequest,
+    JsonBody(body): JsonBody<LinkRequest>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     audit(&request, Action::Admin);
     let LinkRequest { blob, bucket, key, seconds, name, password, quota, read } = body;
     let options = LinkOptions { name, seconds: seconds.unwrap_or(WEEK), password, may_read: read.unwrap_or(quota.is_none()), quota };
@@ -58,7 +63,9 @@ pub(crate) async fn create_link(AnyKey(principal): AnyKey, request: HttpRequest,
     let right = if options.may_read { Right::Read } else { Right::Create };
     let found = find_shared(&request, &service, &ShareQuery { blob, bucket, key, seconds }, right).await?;
     if options.password.is_some() && !found.is_private {
-        return Err(Error::Conflict("public", "This is public, so a password would not protect it. Make it private first.".to_owned()).into());
+        return Err(
+            Error::Conflict("public", "This is public, so a password would not protect it. Make it private first.".to_owned()).into()
+        );
     }
     let (link, secret) = Box::pin(service.create_link(&principal, &found.shared, found.path.clone(), options)).await?;
     let uploads = quota.map(|bytes| format!(" for uploads of {bytes} bytes")).unwrap_or_default();
@@ -98,7 +105,12 @@ pub(crate) async fn list_links(AnyKey(principal): AnyKey, request: HttpRequest, 
         (status = 404, description = "There is no such link", content_type = "application/problem+json"),
         (status = 503, description = "Too few voting nodes are reachable", content_type = "application/problem+json")))]
 #[delete("/-/links/{id}")]
-pub(crate) async fn revoke_link(AnyKey(principal): AnyKey, request: HttpRequest, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn revoke_link(
+    AnyKey(principal): AnyKey,
+    request: HttpRequest,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     audit(&request, Action::Admin);
     service.revoke_link(&principal, id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())

@@ -42,6 +42,14 @@ pub const MAX_HEADERS: usize = 8 << 10;
 pub const HEADERS: [&str; 5] = ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
 /// The beginning of the headers that users invent.
 pub const USER_HEADERS: &str = "x-amz-meta-";
+/// The headers that carry a thumbnail: a JPEG, PNG or WebP picture in base64, which continues from one to the next. They
+/// are returned only by `?thumbnail`, and do not count towards [`MAX_HEADERS`].
+pub const THUMBNAIL_HEADERS: [&str; 3] =
+    ["x-amz-meta-gossip-cdn-thumbnail", "x-amz-meta-gossip-cdn-thumbnail-2", "x-amz-meta-gossip-cdn-thumbnail-3"];
+/// Most bytes in each of them. Proxies allow 8 KiB for one header, and 32 KiB for all.
+pub const MAX_THUMBNAIL_HEADER: usize = 7600;
+/// Most bytes of a thumbnail.
+pub const MAX_THUMBNAIL: usize = THUMBNAIL_HEADERS.len() * MAX_THUMBNAIL_HEADER / 4 * 3;
 /// Longest entity tag, in bytes. That of a multipart upload has at most 38.
 const MAX_ETAG: usize = 64;
 /// The bit of a GUID's ninth byte that marks an object.
@@ -199,8 +207,10 @@ impl Object {
     /// large.
     pub fn validate(&self) -> Result<(), ObjectError> {
         check_place(&self.bucket, &self.key)?;
-        for map in [&self.headers, &self.tags.0] {
-            if texts(map).map(String::len).sum::<usize>() > MAX_HEADERS {
+        let thumbnail =
+            THUMBNAIL_HEADERS.iter().filter_map(|name| Some(name.len() + self.headers.get(*name)?.len().min(MAX_THUMBNAIL_HEADER)));
+        for (map, most) in [(&self.headers, MAX_HEADERS + thumbnail.sum::<usize>()), (&self.tags.0, MAX_HEADERS)] {
+            if texts(map).map(String::len).sum::<usize>() > most {
                 return Err(ObjectError::HeadersTooLarge);
             } else if texts(map).any(|text| has_control(text, b"\t")) {
                 return Err(ObjectError::Header);

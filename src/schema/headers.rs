@@ -11,11 +11,6 @@ pub const OWN_ACL: &str = "x-amz-gossip-acl";
 /// The header of a successful upload whose bytes are known to be on only one disk.
 pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");
 
-/// The header of an upload into a bucket that carries a thumbnail: a JPEG, PNG or WebP picture in base64. It is stored
-/// with that version of the object, and returned only by `?thumbnail`.
-pub const THUMBNAIL: &str = "x-amz-meta-gossip-cdn-thumbnail";
-/// The most bytes of a thumbnail. In base64 it then fits into the 8 KiB that proxies allow for one header.
-pub const MAX_THUMBNAIL: usize = 5700;
 /// A picture of at most so many bytes is its own thumbnail. A guess: a screen full of them is still below a megabyte.
 pub const SMALL_PICTURE: u64 = 16 << 10;
 

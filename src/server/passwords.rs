@@ -14,8 +14,8 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::pool::subnet_of;
 use crate::limiter::Limiter;
+use crate::pool::subnet_of;
 
 /// For how long the result of a check is remembered.
 const REMEMBERED_FOR: Duration = Duration::from_mins(10);

@@ -144,7 +144,7 @@ impl Problem {
         let request = request_id.map(|id| format!("<p class=\"soft\">Request {}</p>", Text(id))).unwrap_or_default();
         let body = format!("<h1>{}</h1><p class=\"lead\">{}</p><p>{hint}</p>{request}", Text(title), Text(detail));
         let script = (self.0.kind == "link-password").then_some("shared/password.js");
-Page { title, script, body: &body, ..Page::default() }.respond(Assets(&[]), HttpResponse::build(self.0.status))
+        Page { title, script, body: &body, ..Page::default() }.respond(Assets(&[]), HttpResponse::build(self.0.status))
     }
 
     /// Makes a problem of another error. The text of an internal error stays private.

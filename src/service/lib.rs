@@ -67,6 +67,7 @@ pub use self::error::{Error, ErrorKind};
 use self::health::{DataHealth, FileChecker};
 use self::multipart::MultipartUploads;
 use self::pools::Pools;
+use self::read::capture_times::CaptureTimes;
 use self::readiness::Links;
 pub use self::settings::Settings;
 use self::shutdown::Shutdown;
@@ -109,6 +110,7 @@ pub struct Service {
     reports: Arc<Reports>,
     /// The state of the links to other nodes.
     links: Links,
+    capture_times: CaptureTimes,
     started: Instant,
 }
 
@@ -149,6 +151,7 @@ impl Service {
         let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(SiteRecords::new()));
         let reports = Arc::new(Reports::default());
         let links = Links::default();
+        let capture_times = CaptureTimes::default();
         let started = Instant::now();
         let connect = {
             let (store, driver) = (store.clone(), driver.clone());
@@ -172,6 +175,7 @@ impl Service {
             backups: Arc::clone(&backups),
             reports: Arc::clone(&reports),
             links: links.clone(),
+            capture_times: capture_times.clone(),
             started,
         };
         move || with_peers(connect())

@@ -1,7 +1,6 @@
 //! Extracts an object's metadata from the headers of its upload. These headers are stored and returned on download.
 
-use gossip_cdn_protocol::model::object::{Object, ObjectError, is_kept_header};
-use gossip_cdn_schema::headers::{MAX_THUMBNAIL, THUMBNAIL};
+use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL, Object, ObjectError, THUMBNAIL_HEADERS, is_kept_header};
 
 use crate::Error;
 use crate::read::thumbnails::thumbnail_of;
@@ -16,8 +15,8 @@ pub fn describe<'a>(bucket: &str, key: &str, lines: impl Iterator<Item = (&'a st
         let value = str::from_utf8(value).map_err(|_| Error::Object(ObjectError::Header))?;
         object.headers.entry(name.to_owned()).and_modify(|joined| joined.extend([", ", value])).or_insert_with(|| value.to_owned());
     }
-    if object.headers.contains_key(THUMBNAIL) && thumbnail_of(&object).is_none() {
-        let why = format!("{THUMBNAIL} must be a JPEG, PNG or WebP picture of at most {MAX_THUMBNAIL} bytes, in base64.");
+    if THUMBNAIL_HEADERS.iter().any(|name| object.headers.contains_key(*name)) && thumbnail_of(&object).is_none() {
+        let why = format!("A thumbnail must be a JPEG, PNG or WebP picture of at most {MAX_THUMBNAIL} bytes, in base64.");
         return Err(Error::Invalid("bad-thumbnail", why));
     }
     object.validate().map(|()| object).map_err(Error::Object)
@@ -25,5 +24,9 @@ pub fn describe<'a>(bucket: &str, key: &str, lines: impl Iterator<Item = (&'a st
 
 /// The stored headers that a download returns.
 pub fn served_headers(object: &Object) -> impl Iterator<Item = (&str, &str)> {
-    object.headers.iter().filter(|(name, _)| *name != THUMBNAIL).map(|(name, value)| (name.as_str(), value.as_str()))
+    object
+        .headers
+        .iter()
+        .filter(|(name, _)| !THUMBNAIL_HEADERS.contains(&name.as_str()))
+        .map(|(name, value)| (name.as_str(), value.as_str()))
 }

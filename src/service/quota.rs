@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gossip_cdn_schema::size::Rounded;
 use gossip_cdn_protocol::model::blocks::upload::UploadId;
 use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
@@ -22,6 +21,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::size::Rounded;
 use gossip_cdn_store::{BucketUsage, Destination, RECORD_OVERHEAD, Store, record_cost, version_cost};
 use parking_lot::Mutex;
 
@@ -257,8 +257,11 @@ impl From<Limit> for Error {
             Self::Quota("bucket-quota", sentence)
         };
         match limit {
-Limit::Link(left) => Self::Quota("link-quota", format!("This file does not fit: the link has {} left. Ask its sender for a new one.", Rounded(left))),
-Limit::Key(left) => LedgerError::Spent(left).into(),
+            Limit::Link(left) => Self::Quota(
+                "link-quota",
+                format!("This file does not fit: the link has {} left. Ask its sender for a new one.", Rounded(left)),
+            ),
+            Limit::Key(left) => LedgerError::Spent(left).into(),
             Limit::Bytes(most) => full(most, "byte"),
             Limit::Objects(most) => full(most, "object"),
         }

@@ -8,11 +8,13 @@
 //! 1. It asks all live members, and stores no bytes. It stays with its version, so a fast writer cannot starve it.
 //! 2. If no member has the bytes any more, the read starts again with the new version.
 
+pub(crate) mod capture_times;
 pub mod thumbnails;
 
 use std::cell::Cell;
 use std::ops::Range;
 
+use futures_util::TryStreamExt as _;
 use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, VersionId, WallTime};
@@ -129,6 +131,14 @@ impl Service {
             Err(Error::Deleted(_)) => Ok(None),
             read => read.map(|(found, (), opened)| Some((found, opened))),
         }
+    }
+
+    /// Reads a part of exactly that content into memory. Fails with [`Error::UnknownVersion`] if it was replaced, and is gone.
+    pub(crate) async fn read_bytes(&self, found: Found, part: Range<u64>) -> Result<Vec<u8>, Error> {
+        let hash = found.payload.hash;
+        let select = |found: &Found| if found.payload.hash == hash { Ok((part.clone(), ())) } else { Err(Error::UnknownVersion) };
+        let (_, (), opened) = self.read(found, select).await?;
+        opened.stream(part).map_ok(Vec::from).try_concat().await.map_err(Error::internal)
     }
 
     /// The version that has replaced `found`. Waits a moment for it, because a holder may know of it before this node.

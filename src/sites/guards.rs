@@ -6,13 +6,13 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use gossip_cdn_server::passwords::Passwords;
-use gossip_cdn_server::limiter::Limiter;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::model::bucket::site::SiteRule;
 use gossip_cdn_schema::site::Password;
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
+use gossip_cdn_server::limiter::Limiter;
+use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::sender_of;
 use gossip_cdn_server::transport::AddressRange;

@@ -35,9 +35,9 @@ mod visit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_cache::{Cache, Origin};
 use gossip_cdn_schema::cache::CacheResponse;
+use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_service::sites::{SiteRecord, SiteRecords};
 use parking_lot::RwLock;
 

@@ -8,21 +8,23 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use gossip_cdn_schema::headers::{MAX_THUMBNAIL, SMALL_PICTURE, THUMBNAIL};
+use gossip_cdn_model::object::{MAX_THUMBNAIL, MAX_THUMBNAIL_HEADER, THUMBNAIL_HEADERS};
+use gossip_cdn_schema::headers::SMALL_PICTURE;
 use image::codecs::jpeg::JpegEncoder;
 use image::imageops::{overlay, thumbnail};
 use image::{DynamicImage, ImageDecoder as _, ImageFormat, ImageReader, ImageResult, Limits, Rgba, RgbaImage};
 use tokio::task::spawn_blocking;
 
 /// The sides in pixels and the qualities that are tried in turn, until the thumbnail is small enough.
-const ATTEMPTS: [(u32, u8); 5] = [(240, 60), (240, 35), (180, 35), (128, 30), (80, 30)];
+const ATTEMPTS: [(u32, u8); 5] = [(400, 65), (400, 40), (360, 30), (280, 30), (140, 30)];
 /// The most bytes of a decoded picture. A photo of 100 megapixels fits.
 const MAX_DECODED: u64 = 320 << 20;
 
-/// The header with the thumbnail of the file, or `None` if the file needs none or is not a JPEG, PNG or WebP.
-pub(super) async fn header(path: PathBuf) -> ImageResult<Option<(&'static str, String)>> {
+/// The headers with the thumbnail of the file; none if the file needs none or is not a JPEG, PNG or WebP.
+pub(super) async fn headers(path: PathBuf) -> ImageResult<Vec<(&'static str, String)>> {
     let jpeg = spawn_blocking(move || if needs_thumbnail(&path) { encode(&square_of(&path)?) } else { Ok(None) });
-    Ok(jpeg.await.map_err(io::Error::other)??.map(|jpeg| (THUMBNAIL, STANDARD.encode(jpeg))))
+    let jpeg = jpeg.await.map_err(io::Error::other)??.unwrap_or_default();
+    Ok(THUMBNAIL_HEADERS.into_iter().zip(jpeg.chunks(MAX_THUMBNAIL_HEADER / 4 * 3).map(|part| STANDARD.encode(part))).collect())
 }
 
 /// A small picture is its own thumbnail. A pipe has no size, so it is never read here.
@@ -90,9 +92,9 @@ mod tests {
         };
         let square = thumbnail_of(TURNED, pixel);
         let colour = |x, y| square.get_pixel(x, y).0.map(|channel| channel > 127);
-        assert_eq!(square.dimensions(), (240, 240));
-        assert_eq!([colour(5, 5), colour(235, 5)], [[false, false, true, true]; 2]);
-        assert_eq!([colour(5, 235), colour(235, 235)], [[true; 4]; 2]);
+        assert_eq!(square.dimensions(), (400, 400));
+        assert_eq!([colour(5, 5), colour(395, 5)], [[false, false, true, true]; 2]);
+        assert_eq!([colour(5, 395), colour(395, 395)], [[true; 4]; 2]);
     }
 
     #[test]
@@ -101,6 +103,6 @@ mod tests {
             let [red, green, blue, ..] = *blake3::hash(&[(x / 3).to_le_bytes(), (y / 3).to_le_bytes()].concat()).as_bytes();
             [red, green, blue, 255]
         };
-        assert!(thumbnail_of(b"", noise).width() < 240);
+        assert!(thumbnail_of(b"", noise).width() < 400);
     }
 }

@@ -132,8 +132,8 @@ pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) ->
         Principal::Everybody | Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_) => (CallerKind::Open, None),
     };
     let may = principal.issued_key().map_or_else(|| vec![Right::Admin.name().to_owned()], permissions);
-let name = principal.issued_key().map(|key| key.name.clone()).filter(|name| !name.is_empty());
- HttpResponse::Ok().insert_header(NO_STORE).json(CallerResponse { kind, name, id, may })
+    let name = principal.issued_key().map(|key| key.name.clone()).filter(|name| !name.is_empty());
+    HttpResponse::Ok().insert_header(NO_STORE).json(CallerResponse { kind, name, id, may })
 }
 
 fn permissions(key: &IssuedKey) -> Vec<String> {

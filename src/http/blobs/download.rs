@@ -14,8 +14,6 @@
 
 use std::ops::Range;
 
-use gossip_cdn_service::auth::Shared;
-use gossip_cdn_protocol::model::grant::link::Token;
 use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
@@ -23,6 +21,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data, Path, Query};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_protocol::model::grant::link::Token;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
 use gossip_cdn_schema::links::{is_payload, link};
 use gossip_cdn_schema::preconditions::{ReadOutcome, last_modified};
@@ -30,6 +29,7 @@ use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
 use gossip_cdn_server::preconditions::preconditions_of;
+use gossip_cdn_service::auth::Shared;
 use gossip_cdn_service::blobs::Opened;
 use gossip_cdn_service::media::BYTES;
 use gossip_cdn_service::read::Found;
@@ -294,8 +294,7 @@ fn protect_link<'a>(request: &HttpRequest, subject: Subject<'a>) -> Subject<'a> 
         Token::Stored(_) => principal(request).link().is_some_and(|link| matches!(link.shared, Shared::Blob(_))),
     };
     // A PDF can have scripts and links. That is harmless only if the shared link opens nothing but this file.
-    let may_open =
-        disposition::is_passive(media_type, subject.in_browser) && (opens_one_file || !disposition::is_pdf(media_type));
+    let may_open = disposition::is_passive(media_type, subject.in_browser) && (opens_one_file || !disposition::is_pdf(media_type));
     Subject { save: subject.save || !may_open, policy: ContentPolicy::Blob, ..subject }
 }
 

@@ -58,7 +58,9 @@ async fn store(request: &HttpRequest, service: &Service, body: Body) -> Result<H
         return Err(Error::Invalid("bad-query", "An upload by a link takes no further parameter, precondition or digest.".to_owned()));
     }
     let chunks = body.map_err(|error| body::cut(error, service.settings.client_timeout));
-    let key = service.upload_by_link((&author, client_of(request)), objects::object(&path, headers)?, body::content_length(headers), chunks).await?;
+    let key = service
+        .upload_by_link((&author, client_of(request)), objects::object(&path, headers)?, body::content_length(headers), chunks)
+        .await?;
     auth::allow(request, Exposure::Private);
     let name = base_name(if auth::may_read_target(request) { &key } else { &path.key });
     Ok(HttpResponse::Created().insert_header(NO_STORE).insert_header(header::ContentType::plaintext()).body(format!("{name}\n")))

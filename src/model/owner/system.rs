@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::grant::stored_link::StoredLink;
 use crate::bucket::events::{BucketEvent, is_webhook_name};
 use crate::grant::Secret;
+use crate::grant::stored_link::StoredLink;
 use crate::ids::{BlobId, NodeId};
 use crate::owner::OwnerId;
 use crate::owner::access_log::AccessLog;
@@ -86,7 +86,7 @@ impl SystemRecord {
         match self {
             Self::Settings(_) => OwnerSettings::blob(owner),
             Self::Events(batch) => batch.blob(owner),
-Self::Link(link) => link.id().blob(owner),
+            Self::Link(link) => link.id().blob(owner),
         }
     }
 
@@ -95,7 +95,7 @@ Self::Link(link) => link.id().blob(owner),
         match self {
             Self::Settings(settings) => settings.webhooks.keys().all(|name| is_webhook_name(name)),
             Self::Events(batch) => is_webhook_name(&batch.webhook) && !batch.events.is_empty(),
-Self::Link(link) => link.path.starts_with('/'),
+            Self::Link(link) => link.path.starts_with('/'),
         }
     }
 }

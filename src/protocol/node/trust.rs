@@ -16,13 +16,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::model::grant::stored_link::StoredLink;
 use crate::calls::{ClientCall, Target};
 use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, Network, NotAdmitted, Scope};
 use crate::model::grant::ledger::{Ledger, LedgerChange};
 use crate::model::grant::link::SignedLink;
+use crate::model::grant::stored_link::StoredLink;
 use crate::model::grant::{Invalid, IssuedKey};
 use crate::model::horizon::MODEST;
 use crate::model::ids::{BlobId, NodeId, PublicKey};

@@ -14,15 +14,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_server::passwords::Passwords;
-use tokio::sync::Mutex;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
 use gossip_cdn_protocol::node::Acceptance;
+use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
+use tokio::sync::Mutex;
 
 use super::leaks::LeakGuard;
 use super::{Denial, Principal, SessionId, Throttle};
@@ -83,7 +83,9 @@ impl AuthState {
             signatures_verified: Counter::default(),
             plain_keys: Counter::default(),
             throttle: Throttle::new(failed_logins),
-            leaks: LeakGuard::new(), link_passwords: Passwords::default(), charging: Mutex::default(),
+            leaks: LeakGuard::new(),
+            link_passwords: Passwords::default(),
+            charging: Mutex::default(),
         }
     }
 }

@@ -77,7 +77,9 @@ impl Denial {
             ),
             Self::Link(why) => describe_link(why),
             Self::LinkPassword => unauthenticated("link-password", "This link needs its password. With curl, add -u :PASSWORD."),
-            Self::TooManyGuesses(seconds) => (ErrorKind::Throttled(seconds), "too-many-guesses", "Too many wrong passwords. Wait a minute.".to_owned()),
+            Self::TooManyGuesses(seconds) => {
+                (ErrorKind::Throttled(seconds), "too-many-guesses", "Too many wrong passwords. Wait a minute.".to_owned())
+            }
             Self::Lacks(Right::Lock) => forbidden(
                 "right",
                 "This retention or legal hold needs the lock right. Issue a key that has it, for example with `gossip-cdn key create \
@@ -157,18 +159,14 @@ impl Denial {
 fn describe_link(why: Invalid) -> (ErrorKind, &'static str, String) {
     let forbidden = |code, sentence: &str| (ErrorKind::Forbidden, code, sentence.to_owned());
     match why {
-            Invalid::Unknown => {
-                forbidden("link", "This link is not valid. Check that you have copied all of it, or ask its sender for a new one.")
-            }
-            Invalid::Foreign => forbidden(
-                "link-foreign",
-                "This link was created for another server, or before its secret was replaced. Ask its sender for a new one.",
-            ),
-            Invalid::Expired(at) => {
-                forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
-            }
-            Invalid::Revoked | Invalid::Exposed => {
-                forbidden("link-revoked", "This link was revoked. Ask its sender for a new one.")
-            }
-}
+        Invalid::Unknown => {
+            forbidden("link", "This link is not valid. Check that you have copied all of it, or ask its sender for a new one.")
+        }
+        Invalid::Foreign => forbidden(
+            "link-foreign",
+            "This link was created for another server, or before its secret was replaced. Ask its sender for a new one.",
+        ),
+        Invalid::Expired(at) => forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at))),
+        Invalid::Revoked | Invalid::Exposed => forbidden("link-revoked", "This link was revoked. Ask its sender for a new one."),
+    }
 }

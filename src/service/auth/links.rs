@@ -64,7 +64,7 @@ impl Service {
             until: self.end_of_link(principal, seconds)?,
             creator,
             signer: identity.id,
-folder: folder_length(shared)?,
+            folder: folder_length(shared)?,
             nonce: u32::from_be_bytes(random),
         };
         Ok(claims.sign(&identity.secret.into()))
@@ -72,7 +72,12 @@ folder: folder_length(shared)?,
 
     /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`] and not an error,
     /// because the resource may be public. A valid one passes the request's barrier.
-    pub async fn authenticate_link(&self, visit: &LinkVisit<'_>, resource: Resource<'_>, freshness: &Freshness) -> Result<Principal, Error> {
+    pub async fn authenticate_link(
+        &self,
+        visit: &LinkVisit<'_>,
+        resource: Resource<'_>,
+        freshness: &Freshness,
+    ) -> Result<Principal, Error> {
         let verdict = match visit.token.parse() {
             Ok(Token::Signed(token)) => self.verify_signed_link(token, resource, freshness).await,
             Ok(Token::Stored(secret)) => self.verify_stored_link(secret, visit, resource, freshness).await,

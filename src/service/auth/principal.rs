@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use gossip_cdn_protocol::model::grant::stored_link::LinkId;
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::grant::IssuedKey;
 use gossip_cdn_protocol::model::grant::link::{Creator, LINK_BIT};
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
+use gossip_cdn_protocol::model::grant::stored_link::LinkId;
 
 use super::{Denial, Exposure, Resource};
 

@@ -9,16 +9,15 @@ use std::io::Cursor;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use exif::{In, Tag};
-use futures_util::TryStreamExt as _;
-use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_schema::headers::{MAX_THUMBNAIL, SMALL_PICTURE, THUMBNAIL, essence};
+use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL, Object, THUMBNAIL_HEADERS};
+use gossip_cdn_schema::headers::{SMALL_PICTURE, essence};
 
 use super::Found;
 use crate::auth::Principal;
 use crate::{Error, Service};
 
 /// How much of a JPEG is searched. Its Exif segment has at most 64 KiB, and comes first or after a short one.
-const JPEG_HEAD: u64 = 80 << 10;
+pub(super) const JPEG_HEAD: u64 = 80 << 10;
 const JPEG: &str = "image/jpeg";
 /// The first bytes of every JPEG: the marker "start of image".
 const JPEG_START: &[u8] = b"\xff\xd8";
@@ -41,20 +40,18 @@ impl Service {
         if let Some(thumbnail) = found.payload.object().and_then(thumbnail_of) {
             return Ok(Some(thumbnail));
         }
-        let (hash, size, declared) = (found.payload.hash, found.payload.size, essence(&found.payload.media_type));
+        let (size, declared) = (found.payload.size, essence(&found.payload.media_type));
         let media_type = PICTURES.into_iter().find(|known| *known == declared).filter(|known| size <= SMALL_PICTURE || *known == JPEG);
         let Some(media_type) = media_type else { return Ok(None) };
-        let head = 0..size.min(JPEG_HEAD);
-        let select = |found: &Found| if found.payload.hash == hash { Ok((head.clone(), ())) } else { Err(Error::UnknownVersion) };
-        let (_, (), opened) = self.read(found, select).await?;
-        let bytes: Vec<u8> = opened.stream(head).map_ok(Vec::from).try_concat().await.map_err(Error::internal)?;
+        let bytes = self.read_bytes(found, 0..size.min(JPEG_HEAD)).await?;
         Ok(if size <= SMALL_PICTURE { Some(bytes) } else { embedded_in(&bytes) }.map(|bytes| Thumbnail { media_type, bytes }))
     }
 }
 
 /// The thumbnail that came with an object's upload, if it is valid.
 pub(crate) fn thumbnail_of(object: &Object) -> Option<Thumbnail> {
-    let bytes = STANDARD.decode(object.headers.get(THUMBNAIL)?).ok().filter(|bytes| bytes.len() <= MAX_THUMBNAIL)?;
+    let text = String::from_iter(THUMBNAIL_HEADERS.iter().map_while(|name| object.headers.get(*name).map(String::as_str)));
+    let bytes = STANDARD.decode(text).ok().filter(|bytes| bytes.len() <= MAX_THUMBNAIL)?;
     let media_type = match bytes[..] {
         [0xff, 0xd8, 0xff, ..] => JPEG,
         [0x89, b'P', b'N', b'G', ..] => "image/png",

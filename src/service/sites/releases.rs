@@ -178,13 +178,11 @@ impl Service {
 
     /// The bytes of exactly that version. Fails with [`Error::UnknownVersion`] if it was replaced, and they are gone.
     async fn read_whole(&self, found: Found) -> Result<Vec<u8>, Error> {
-        let (hash, size) = (found.payload.hash, found.payload.size);
+        let size = found.payload.size;
         if size > MAX_INDEX {
             return Err(Error::internal(format_args!("the rules and the index of a site can have at most {MAX_INDEX} bytes")));
         }
         found.release();
-        let (_, (), opened) =
-            self.read(found, |found| if found.payload.hash == hash { Ok((0..size, ())) } else { Err(Error::UnknownVersion) }).await?;
-        opened.stream(0..size).map_ok(Vec::from).try_concat().await.map_err(Error::internal)
+        self.read_bytes(found, 0..size).await
     }
 }

@@ -106,7 +106,9 @@ pub(crate) fn update(rows: &mut impl IndexRows, blob: BlobId, old: Option<&Recor
         if blob.is_hidden() {
             unfinished::index_key(blob, record).inspect(|key| rows.set(tables::UNFINISHED, key, (), is_there));
             tables::events::index_key(blob, record).inspect(|key| rows.set(tables::EVENTS, key, (), is_there));
-if StoredLink::of(record).is_ok() { rows.set(tables::LINKS, blob.0.as_bytes(), (), is_there); }
+            if StoredLink::of(record).is_ok() {
+                rows.set(tables::LINKS, blob.0.as_bytes(), (), is_there);
+            }
             continue;
         }
         if record.versions().len() > 1 {

@@ -161,7 +161,7 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
     transaction.delete_table(tables::ARCHIVE.definition)?;
     transaction.delete_table(tables::UNFINISHED.definition)?;
     transaction.delete_table(tables::EVENTS.definition)?;
-transaction.delete_table(tables::LINKS.definition)?;
+    transaction.delete_table(tables::LINKS.definition)?;
     transaction.delete_table(tables::COLLECTABLE.definition)?;
     transaction.delete_table(tables::SUMMARY.definition)?;
     transaction.delete_table(tables::BUCKET_USAGE.definition)?;

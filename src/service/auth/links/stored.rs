@@ -64,7 +64,13 @@ impl LinkOptions {
 impl Service {
     /// Creates a link whose URL has that path. The caller has checked the options, and that the principal may read what
     /// the link lets others read.
-    pub async fn create_link(&self, principal: &Principal, shared: &Shared, path: String, options: LinkOptions) -> Result<(StoredLink, LinkSecret), Error> {
+    pub async fn create_link(
+        &self,
+        principal: &Principal,
+        shared: &Shared,
+        path: String,
+        options: LinkOptions,
+    ) -> Result<(StoredLink, LinkSecret), Error> {
         let LinkOptions { name, seconds, password, may_read, quota } = options;
         let until = self.end_of_link(principal, seconds)?;
         if quota.is_some() {
@@ -128,7 +134,13 @@ impl Service {
         Some(pass_of(secret, &self.stored_link(secret.id()).ok()?.ok()?.password?))
     }
 
-    pub(super) async fn verify_stored_link(&self, secret: LinkSecret, visit: &LinkVisit<'_>, resource: Resource<'_>, freshness: &Freshness) -> Result<Principal, Error> {
+    pub(super) async fn verify_stored_link(
+        &self,
+        secret: LinkSecret,
+        visit: &LinkVisit<'_>,
+        resource: Resource<'_>,
+        freshness: &Freshness,
+    ) -> Result<Principal, Error> {
         let id = secret.id();
         if self.stored_link(id)? == Err(Invalid::Unknown) {
             // Another node may have created it a moment ago.
@@ -149,7 +161,12 @@ impl Service {
         if !link.may_read && matches!(resource, Resource::Blob(_)) {
             return Err(Denial::Link(Invalid::Unknown).into());
         }
-        Ok(Principal::Link(Arc::new(LinkAccess { shared, creator: Some(link.creator), may_read: link.may_read, uploads: link.quota.map(|_| id) })))
+        Ok(Principal::Link(Arc::new(LinkAccess {
+            shared,
+            creator: Some(link.creator),
+            may_read: link.may_read,
+            uploads: link.quota.map(|_| id),
+        })))
     }
 
     /// Fails if a link has expired, or has ended with its creator.

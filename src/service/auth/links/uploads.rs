@@ -62,7 +62,11 @@ impl Service {
 
         let (key, cost) = (object.key.clone(), overhead + kept.extent.size);
         self.private_bucket(&object)?;
-        self.change_use(id, |link| if cost <= link.bytes_left() { Ok(link.used + cost) } else { Err(Limit::Link(link.bytes_left()).into()) }).await?;
+        self.change_use(
+            id,
+            |link| if cost <= link.bytes_left() { Ok(link.used + cost) } else { Err(Limit::Link(link.bytes_left()).into()) },
+        )
+        .await?;
         let arrived = Arrived::of_object(kept, detector.media_type(), object, author.clone());
         let Err(error) = self.buckets.put(arrived, options, RequiredBucket::Incarnation(incarnation, None)).await else { return Ok(key) };
         // After any other error, the file may have been stored.
@@ -101,7 +105,8 @@ impl Service {
     /// The object's key or, if that is taken, one such as `IMG_4000-3f9a1c.HEIC`. Fails for a key that is too long for
     /// that, whether or not it is taken.
     fn free_key(&self, Object { bucket, key, .. }: &Object) -> Result<String, Error> {
-        let extension = base_name(key).rsplit_once('.').filter(|(stem, _)| !stem.is_empty()).map_or(0, |(_, extension)| extension.len() + 1);
+        let extension =
+            base_name(key).rsplit_once('.').filter(|(stem, _)| !stem.is_empty()).map_or(0, |(_, extension)| extension.len() + 1);
         let (stem, extension) = key.split_at(key.len() - extension);
         let other = format!("{stem}-{:06x}{extension}", u32::from_be_bytes(clock::random_bytes().map_err(Error::internal)?) >> 8);
         Object::new(bucket, &other).validate().map_err(Error::Object)?;
