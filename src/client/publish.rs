@@ -29,7 +29,6 @@ use tokio::time::{Instant, sleep};
 pub use self::build::{Build, Dialect};
 #[doc(hidden)]
 pub use self::build::{is_hidden, is_hidden_name};
-use self::release::Source;
 use crate::client::with_query;
 use crate::{Client, Error};
 
@@ -46,8 +45,10 @@ pub struct Publication<'a> {
     pub site: &'a str,
     /// The name of the preview to make, in place of the live release.
     pub preview: Option<&'a str>,
+    /// What the list of releases says about it.
+    pub message: Option<&'a str>,
     /// Whether it ends all earlier releases and all previews, and deletes their files.
-    pub forgets: bool,
+    pub withdraws: bool,
     /// Gets the size of each file that has been sent, in bytes.
     pub on_sent: &'a dyn Fn(u64),
 }
@@ -66,30 +67,31 @@ pub struct Published {
 impl<'a> Publication<'a> {
     /// A live release of that site, which keeps the earlier ones.
     pub fn new(client: &'a Client, site: &'a str) -> Self {
-        Self { client, site, preview: None, forgets: false, on_sent: &|_| {} }
+        Self { client, site, preview: None, message: None, withdraws: false, on_sent: &|_| {} }
     }
 
     /// Sends the files that the site lacks, and switches to them. If it fails or is interrupted, the site stays as it
     /// was.
     pub async fn publish(&self, build: &Build) -> Result<Published, Error> {
-        let published = self.apply(&Source::Build(build)).await?;
-        if self.forgets && self.preview.is_none() {
-            self.forget_previews().await.map_err(|error| Error::Failed(format!("the release is live, but previews stay: {error}")))?;
+        let published = self.apply(build).await?;
+        if self.withdraws && self.preview.is_none() {
+            self.withdraw_previews().await.map_err(|error| Error::Failed(format!("the release is live, but previews stay: {error}")))?;
         }
         Ok(published)
-    }
-
-    /// Makes a new release with the files of an earlier one: by default, the one before the live one. It keeps the
-    /// passwords of all releases since then.
-    pub async fn roll_back(&self, to: Option<u64>) -> Result<Published, Error> {
-        // The target is chosen once, so that two people who roll back at the same time do not go back twice.
-        let head = self.client.site_head(self.site, Series::Releases).await?.unwrap_or_default();
-        let target = to.map_or(head.previous(), |number| head.releases.iter().find(|release| release.number == number));
-        self.apply(&Source::Release(target.ok_or_else(|| self.no_release())?.number)).await
     }
 }
 
 impl Client {
+    /// Makes a new release with the files of an earlier one: by default, the one before the live one. It keeps the
+    /// passwords of all releases since then.
+    pub async fn roll_back(&self, site: &str, to: Option<u64>) -> Result<Release, Error> {
+        // The target is chosen once, so that two people who roll back at the same time do not go back twice.
+        let head = self.site_head(site, Series::Releases).await?.unwrap_or_default();
+        let none = || Error::NotFound(format!("{site} has no earlier release; see `gossip-cdn site releases {site}`"));
+        let to = to.or(head.previous().map(|release| release.number)).ok_or_else(none)?;
+        self.change(Method::POST, &format!("/-/sites/{site}/rollback?to={to}")).await
+    }
+
     /// The releases or the previews of a site; `None` if it has never had any.
     pub async fn site_head(&self, site: &str, series: Series) -> Result<Option<SiteHead>, Error> {
         Ok(release::read(self, site, &series.head()).await?.map(|(head, _)| head))

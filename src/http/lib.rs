@@ -156,6 +156,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(sites::change_site);
     routes.add(sites::remove_site);
     routes.add(sites::roll_out);
+    routes.add(sites::roll_back);
     routes.add(sites::explain);
     routes.add(admin::traffic::all_traffic);
     routes.add(admin::traffic::traffic_of);

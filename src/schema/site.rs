@@ -87,6 +87,9 @@ pub struct Release {
     /// The passwords in its rules. They are in the head, so that they apply before a node has the release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub passwords: Vec<Password>,
+    /// What its publisher has said about it, such as its commit. Visitors do not see this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
 }
 
 /// Asks for a login under some paths.
@@ -332,6 +335,7 @@ mod tests {
                 bytes: 0,
                 rollback_of,
                 passwords: Vec::new(),
+                message: None,
             },
             preview,
         )

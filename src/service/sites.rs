@@ -5,6 +5,7 @@
 //!    alphabet has it.
 
 mod releases;
+mod rollback;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

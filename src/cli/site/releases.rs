@@ -1,6 +1,7 @@
 //! The commands for sites with releases: `publish`, `releases` and `rollback` (proposal 0050).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use awc::http::Method;
 use clap::Args;
@@ -20,6 +21,9 @@ use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, bytes, printable, table};
 use crate::{Connection, Outcome};
 
+/// A longer message is cut to this many characters.
+const MAX_MESSAGE: usize = 200;
+
 /// Arguments of `publish`.
 #[derive(Debug, Args)]
 pub struct PublishArgs {
@@ -29,9 +33,12 @@ pub struct PublishArgs {
     /// The site, which is created with its bucket if it is missing
     #[arg(value_name = "SITE", value_parser = name)]
     site: String,
-    /// Publish a preview of this name instead, such as pr-7. It is served under the site's *. domain for 30 days
+    /// Publish a preview of this name instead, such as pr-7 or the name of a branch. It is served under the site's *. domain for 30 days
     #[arg(long, value_name = "NAME", value_parser = label)]
     preview: Option<String>,
+    /// What the list of releases says about this one [default: the Git commit of the folder, if it has one]
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
     /// Serve the site under this host name at all your nodes from now on; *.example.org serves its previews, and is
     /// the only form allowed with --preview. May be given several times, and needs the admin right
     #[arg(long, value_name = "NAME")]
@@ -41,7 +48,7 @@ pub struct PublishArgs {
     remove_domain: Vec<String>,
     /// Delete all earlier releases and previews, and the old files that open tabs may still ask for
     #[arg(long, conflicts_with = "preview")]
-    forget: bool,
+    withdraw: bool,
     /// Read _redirects and _headers as Cloudflare Pages does, not as Netlify does: for example, the default status is
     /// 302, and a rule applies even if its path has a file
     #[arg(long)]
@@ -63,18 +70,28 @@ pub struct RollbackArgs {
     connection: Connection,
 }
 
+/// The name of a preview: `feature/New_Nav` becomes `feature-new-nav`.
 fn label(text: &str) -> Result<String, &'static str> {
-    is_preview_name(text).then(|| text.to_owned()).ok_or("use 1 to 63 lowercase letters, digits and hyphens")
+    let name = text.to_ascii_lowercase().replace(['/', '_', '.'], "-");
+    is_preview_name(&name).then_some(name).ok_or("use 1 to 63 letters, digits and hyphens")
+}
+
+/// The last commit of the repository that contains a folder, with its subject and its author.
+fn commit_of(folder: &Path) -> Option<String> {
+    let output =
+        Command::new("git").args(["log", "-1", "--no-show-signature", "--format=%h %s (%an)"]).current_dir(folder).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome {
-    let PublishArgs { folder, site, preview, domain, remove_domain, forget, cloudflare_pages, connection } = arguments;
+    let PublishArgs { folder, site, preview, message, domain, remove_domain, withdraw, cloudflare_pages, connection } = arguments;
     let preview = preview.as_deref();
     if let Some(plain) = domain.iter().find(|name| preview.is_some() && !name.starts_with("*.")) {
         return Err(CommandError::Usage(format!(
             "{plain} would show the live release, not the preview; with --preview, give a domain such as '*.preview.example.org'"
         )));
     }
+    let message = message.or_else(|| commit_of(&folder)).map(|text| format!("{:.MAX_MESSAGE$}", text.trim()));
     let build = Build::read(folder, if cloudflare_pages { Dialect::CloudflarePages } else { Dialect::Netlify }).await?;
     for warning in &build.warnings {
         screen.note(warning);
@@ -97,13 +114,15 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     if changes_site {
         client.change::<RolloutResponse>(Method::PATCH, &patch(true)).await?;
     }
-    let published = send(screen, Publication { preview, forgets: forget, ..Publication::new(&client, &site) }, &build).await?;
+    let published =
+        send(screen, Publication { preview, message: message.as_deref(), withdraws: withdraw, ..Publication::new(&client, &site) }, &build)
+            .await?;
     if changes_site {
         client.change::<RolloutResponse>(Method::PATCH, &patch(false)).await?;
     }
     let rollout = client.await_rollout(&site, &published.release, preview).await?;
     let bucket = make(&client, &site, None).await?;
-    if forget && bucket.keep_versions != "off" {
+    if withdraw && bucket.keep_versions != "off" {
         screen.note("visitors no longer get the old files, but the bucket still keeps them as versions");
     }
     let what = preview.map_or(format!("release {} is live", published.release.number), |name| format!("the preview {name} is ready"));
@@ -204,13 +223,13 @@ pub(crate) async fn releases(screen: &Screen, ShowArgs { site, connection }: Sho
     }
     let mut head = head.unwrap_or_default();
     head.previews = previews.unwrap_or_default().previews;
-    let row = |Release { number, created, files, bytes: size, rollback_of, .. }: &Release, state: &str| {
+    let row = |Release { number, created, files, bytes: size, rollback_of, message, .. }: &Release, state: &str| {
         let rollback = rollback_of.map(|original| format!("rollback to {original}"));
         let note =
             [state, rollback.as_deref().unwrap_or_default()].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(", ");
-        vec![number.to_string(), rfc3339(*created), files.to_string(), bytes(*size), printable(&note)]
+        vec![number.to_string(), rfc3339(*created), files.to_string(), bytes(*size), note, message.clone().unwrap_or_default()]
     };
-    let mut rows = vec![["RELEASE", "PUBLISHED", "FILES", "SIZE", "STATE"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["RELEASE", "PUBLISHED", "FILES", "SIZE", "STATE", "MESSAGE"].map(str::to_owned).to_vec()];
     rows.extend(head.releases.iter().enumerate().map(|(at, release)| row(release, if at == 0 { "live" } else { "" })));
     rows.extend(head.previews.iter().map(|(name, release)| row(release, &format!("preview {name}"))));
     screen.show(&json!(head), &table(&rows)).map(|()| Tally::default())
@@ -218,7 +237,7 @@ pub(crate) async fn releases(screen: &Screen, ShowArgs { site, connection }: Sho
 
 pub(crate) async fn rollback(screen: &Screen, RollbackArgs { site, to, connection }: RollbackArgs) -> Outcome {
     let client = connection.client().await?;
-    let Published { release, .. } = Publication::new(&client, &site).roll_back(to).await?;
+    let release = client.roll_back(&site, to).await?;
     let rollout = client.await_rollout(&site, &release, None).await?;
     screen.show(
         &json!({ "release": release }),

@@ -37,13 +37,6 @@ const MAX_ATTEMPTS: u64 = 20;
 /// The number of concurrent requests.
 const AT_ONCE: usize = 16;
 
-/// Where the files of a release come from.
-pub(super) enum Source<'a> {
-    Build(&'a Build),
-    /// The release with this number.
-    Release(u64),
-}
-
 /// A release whose files are in the bucket, and which no head names yet.
 struct Staged {
     release: Release,
@@ -71,10 +64,10 @@ pub(super) async fn read<T: DeserializeOwned>(client: &Client, site: &str, key: 
 }
 
 impl Publication<'_> {
-    pub(super) async fn apply(&self, source: &Source<'_>) -> Result<Published, Error> {
+    pub(super) async fn apply(&self, build: &Build) -> Result<Published, Error> {
         for attempt in 1..=MAX_ATTEMPTS {
             let random: [u8; 16] = random_bytes().map_err(|error| Error::Failed(error.to_string()))?;
-            if let Some(published) = self.attempt(source, uuid::Builder::from_random_bytes(random).into_uuid()).await? {
+            if let Some(published) = self.attempt(build, uuid::Builder::from_random_bytes(random).into_uuid()).await? {
                 return Ok(published);
             }
             tokio::time::sleep(Duration::from_millis(attempt * u64::from(random[0]))).await;
@@ -83,7 +76,7 @@ impl Publication<'_> {
     }
 
     /// Ends all previews, by the same steps.
-    pub(super) async fn forget_previews(&self) -> Result<(), Error> {
+    pub(super) async fn withdraw_previews(&self) -> Result<(), Error> {
         let previews = Publication { preview: Some(""), ..*self };
         let (old, tag) = previews.read_head().await?;
         let listed = previews.list().await?;
@@ -93,11 +86,6 @@ impl Publication<'_> {
             previews.delete(listed.iter()).await?;
         }
         Ok(())
-    }
-
-    pub(super) fn no_release(&self) -> Error {
-        let site = self.site;
-        Error::NotFound(format!("{site} has no earlier release, or none with the given number; see `gossip-cdn site releases {site}`"))
     }
 
     fn series(&self) -> Series {
@@ -110,9 +98,9 @@ impl Publication<'_> {
     }
 
     /// `None` if another publisher has changed the head meanwhile.
-    async fn attempt(&self, source: &Source<'_>, upload: Uuid) -> Result<Option<Published>, Error> {
+    async fn attempt(&self, build: &Build, upload: Uuid) -> Result<Option<Published>, Error> {
         let (old, tag) = self.read_head().await?;
-        let staged = self.stage(source, &old, upload).await;
+        let staged = self.stage(build, &old, upload).await;
         if staged.is_err() {
             // No head names these files, and they may fill the bucket's quota. The first error is the one to report.
             let own = |key: &&String| key.starts_with(&format!("{}{upload}", self.series().files()));
@@ -123,32 +111,33 @@ impl Publication<'_> {
             return Ok(None);
         }
         match self.delete(unneeded.iter()).await.err() {
-            Some(error) if self.forgets => Err(Error::Failed(format!("the release is live, but old files stay: {error}"))),
+            Some(error) if self.withdraws => Err(Error::Failed(format!("the release is live, but old files stay: {error}"))),
             cleanup_error => Ok(Some(Published { release, sent, cleanup_error })),
         }
     }
 
     /// The steps before the head is replaced. `None` if another publisher has changed it.
-    async fn stage(&self, source: &Source<'_>, old: &SiteHead, upload: Uuid) -> Result<Option<Staged>, Error> {
+    async fn stage(&self, build: &Build, old: &SiteHead, upload: Uuid) -> Result<Option<Staged>, Error> {
         let Some(mut indexes) = self.read_indexes(old).await? else { return self.on_missing(old).await };
         let series = self.series();
         let created = Clock::new().now().wall;
         let before = old.shown(self.preview, created);
-        let (mut index, rollback_of, passwords) = match source {
-            Source::Build(build) => (self.upload(build, &indexes, upload).await?, None, build.passwords.clone()),
-            Source::Release(number) => {
-                let target = old.releases.iter().find(|release| release.number == *number).ok_or_else(|| self.no_release())?;
-                let index = indexes.get(&target.upload).cloned().ok_or_else(|| self.no_release())?;
-                (index, Some(target.original()), old.passwords_since(|release| release.number >= target.number))
-            }
-        };
+        let mut index = self.upload(build, &indexes, upload).await?;
         let former = before.and_then(|release| Some((indexes.get(&release.upload)?, &release.passwords[..])));
-        index.carried.clear();
         if let Some((former_index, former_passwords)) = former {
             index.carry_from(former_index, former_passwords, created);
         }
         let bytes = index.files.values().map(|file| file.size).sum();
-        let release = Release { number: old.serial + 1, upload, created, files: index.files.len(), bytes, rollback_of, passwords };
+        let release = Release {
+            number: old.serial + 1,
+            upload,
+            created,
+            files: index.files.len(),
+            bytes,
+            rollback_of: None,
+            passwords: build.passwords.clone(),
+            message: self.message.map(str::to_owned),
+        };
         let head = self.next_head(old, &release)?;
         self.write(&release.index_key(series), &index, (header::IF_NONE_MATCH, HeaderValue::from_static("*"))).await?;
         let mut listed = self.list().await?;
@@ -187,13 +176,13 @@ impl Publication<'_> {
             let found = read(self.client, self.site, &release.index_key(self.series())).await?;
             Ok::<_, Error>(found.map(|(index, _)| (release.upload, index)))
         };
-        let all: Vec<_> = stream::iter(head.all().filter(|_| !self.forgets)).map(&one).buffer_unordered(AT_ONCE).try_collect().await?;
+        let all: Vec<_> = stream::iter(head.all().filter(|_| !self.withdraws)).map(&one).buffer_unordered(AT_ONCE).try_collect().await?;
         Ok(all.into_iter().collect())
     }
 
     /// A file or an index is missing. That is an error, unless another publisher has changed the head.
     async fn on_missing(&self, old: &SiteHead) -> Result<Option<Staged>, Error> {
-        let why = format!("somebody has deleted files of {}; publish it with --forget to send all again", self.site);
+        let why = format!("somebody has deleted files of {}; publish it with --withdraw to send all again", self.site);
         if self.read_head().await?.0 == *old { Err(Error::Failed(why)) } else { Ok(None) }
     }
 
@@ -222,9 +211,9 @@ impl Publication<'_> {
     }
 
     fn next_head(&self, old: &SiteHead, release: &Release) -> Result<SiteHead, Error> {
-        let head = if self.forgets { SiteHead::default() } else { old.clone() }.with(release.clone(), self.preview);
+        let head = if self.withdraws { SiteHead::default() } else { old.clone() }.with(release.clone(), self.preview);
         if head.previews.len() > MAX_PREVIEWS {
-            return Err(Error::Failed(format!("a site can have {MAX_PREVIEWS} previews; reuse a name, or publish with --forget")));
+            return Err(Error::Failed(format!("a site can have {MAX_PREVIEWS} previews; reuse a name, or publish with --withdraw")));
         }
         Ok(head)
     }

@@ -66,6 +66,15 @@ pub(crate) struct RolloutQuery {
     preview: Option<String>,
 }
 
+/// Where to go back to.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RollbackQuery {
+    /// The number of an earlier release.
+    to: u64,
+}
+
 /// Lists the host names of all sites.
 #[utoipa::path(tag = "sites", responses((status = 200, description = "The host names", body = SitesResponse)))]
 #[get("/-/sites")]
@@ -163,6 +172,20 @@ pub(crate) async fn roll_out(
 ) -> HttpResponse {
     let RolloutQuery { release, preview } = query.into_inner();
     HttpResponse::Ok().insert_header(NO_STORE).json(all.roll_out(&service, &Rollout { site, release, preview }).await)
+}
+
+/// Makes a new release with the files of an earlier one. It needs the read and write rights on the site's releases.
+#[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site and its bucket"), RollbackQuery),
+    responses((status = 200, description = "The new release, as in the site's head", content_type = "application/json"),
+        (status = 404, description = "There is no such release", content_type = "application/problem+json")))]
+#[post("/-/sites/{bucket}/rollback")]
+pub(crate) async fn roll_back(
+    May(PartOfBucket(site)): MayCreate<PartOfBucket>,
+    request: HttpRequest,
+    query: Query<RollbackQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(Box::pin(service.roll_back(&auth::principal(&request), &site, query.to)).await?))
 }
 
 /// Explains what a visitor's `GET` would get. If it would go to an origin, the node sends it there, and stores nothing.

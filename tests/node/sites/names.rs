@@ -61,7 +61,7 @@ fn a_key_for_previews_cannot_read_or_replace_the_live_release() {
     assert_eq!(["GET", "PUT", "DELETE"].map(|method| node.ask(&key, method, "/site/-/head").status), [403; 3]);
     assert_eq!([NAME, "pr-7.try.example.org"].map(|host| node.get_with("/", &[("host", host)]).text()), ["live", "draft"]);
 
-    draft.publish(&node, &["--forget"]).expect(0);
+    draft.publish(&node, &["--withdraw"]).expect(0);
     assert_eq!(node.get_with("/", &[("host", "pr-7.try.example.org")]).status, 404);
     assert!(!admin(&node, &["ls", "-r", "site"]).expect(0).text().contains("-/previews/files/"));
 }

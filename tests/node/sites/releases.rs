@@ -45,7 +45,7 @@ fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
     admin(&node, &["rollback", "site", "--to", "2"]).expect(0);
     assert_eq!(visit(&node, "/").text(), "/2.js");
 
-    build(3).publish(&node, &["--forget"]).expect(0);
+    build(3).publish(&node, &["--withdraw"]).expect(0);
     assert_eq!((stored(&node), visit(&node, "/2.js").status, visit(&node, "/same.css").status), (4, 404, 200));
 }
 
@@ -78,8 +78,8 @@ fn a_release_is_refused_if_somebody_has_deleted_a_file_that_it_would_reuse() {
     let list = node.read("/-/buckets/site").json();
     let key = list["objects"].as_array().unwrap().iter().filter_map(|object| object["key"].as_str()).find(|key| key.contains("same"));
     admin(&node, &["rm", &format!("site/{}", key.unwrap())]).expect(0);
-    assert!(build(2).publish(&node, &[]).expect(1).said.contains("--forget"));
-    build(2).publish(&node, &["--forget"]).expect(0);
+    assert!(build(2).publish(&node, &[]).expect(1).said.contains("--withdraw"));
+    build(2).publish(&node, &["--withdraw"]).expect(0);
     assert_eq!(visit(&node, "/same.css").text(), "style");
 }
 
