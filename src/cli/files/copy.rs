@@ -3,6 +3,7 @@
 //! 1. A file is replaced only with `--force`. One with the same content counts as the copy, so that a command that was
 //!    interrupted can be repeated.
 //! 2. A move deletes a file only after its copy was acknowledged, and only if its content has not changed since.
+//!    An equal file counts as its copy only if that is newer. Otherwise `mv a b` and `mv b a` could delete both.
 //! 3. No copy lands among the files that are being copied.
 //! 4. A copy keeps the ACL `private`. Only a move within a bucket also keeps `public-read`.
 
@@ -22,7 +23,7 @@ use crate::address::BlobName;
 use crate::bucket::KeyRef;
 use crate::client::{Client, collect};
 use crate::error::{CommandError, Tally};
-use crate::remote::{self, S3Error, escaped_path, parse_xml, text_of};
+use crate::remote::{self, S3Error, escaped_path, parse_xml, text_of, with_retries};
 use crate::screen::{Screen, printable};
 use crate::{Connection, Outcome};
 
@@ -63,6 +64,8 @@ struct Step {
     source: Source,
     etag: String,
     size: u64,
+    /// When the source was written, in RFC 3339; empty for a blob, which no move can have as its destination.
+    created: String,
     to: KeyRef,
 }
 
@@ -118,7 +121,7 @@ fn steps_of(KeysResponse { bucket, objects, .. }: KeysResponse, to: impl Fn(&str
     objects.into_iter().map(move |object| {
         let to = to(&object.key);
         let path = KeyRef { bucket: bucket.name.clone(), key: object.key };
-        Step { source: Source::Object(path), etag: object.etag, size: object.size, to }
+        Step { source: Source::Object(path), etag: object.etag, size: object.size, created: object.created, to }
     })
 }
 
@@ -166,7 +169,7 @@ async fn plan_blob(client: &Client, name: &BlobName, destination: &KeyRef) -> Re
     let head = client.perform(Method::HEAD, &format!("/blobs/{}", blob.id)).await?;
     let etag = remote::header(&head, "etag").unwrap_or_default().to_owned();
     let to = place(destination, &version.file_name.unwrap_or_default())?;
-    Ok(vec![Step { source: Source::Blob(blob.id), etag, size: version.size.unwrap_or_default(), to }])
+    Ok(vec![Step { source: Source::Blob(blob.id), etag, size: version.size.unwrap_or_default(), created: String::new(), to }])
 }
 
 impl Copier<'_> {
@@ -190,8 +193,10 @@ impl Copier<'_> {
         if step.to.key.is_empty() {
             return if step.size == 0 { Ok(()) } else { Err(CommandError::Usage("this file would have no name".into())) };
         }
-        if self.dry_run {
-            return if self.force { Ok(()) } else { self.is_copied(step).await.map(drop) };
+        // A forced move must not write over an equal file, which may be the source of the opposite move.
+        let is_copied = (self.dry_run || self.force && self.originals == Originals::Delete) && self.is_copied(step).await?;
+        if is_copied || self.dry_run {
+            return Ok(());
         }
         match self.write(step).await {
             Err(CommandError::Conflict(_)) if !self.force && self.is_copied(step).await? => Ok(()),
@@ -199,17 +204,22 @@ impl Copier<'_> {
         }
     }
 
-    /// Whether the destination has the content already. Fails if it has other content.
-    async fn is_copied(&self, Step { etag, size, to, .. }: &Step) -> Result<bool, CommandError> {
-        match to.file(&self.client).await {
-            Ok(page) if page.objects.iter().any(|there| there.etag == *etag && there.size == *size) => Ok(true),
-            Ok(_) => Err(CommandError::Conflict(printable(&format!("{to} exists already; --force replaces it")))),
-            Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+    /// Whether the destination has the copy already. Fails if another file is in the way.
+    async fn is_copied(&self, Step { etag, size, created, to, .. }: &Step) -> Result<bool, CommandError> {
+        let page = match to.file(&self.client).await {
+            Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)) => return Ok(false),
+            page => page?,
+        };
+        let why = match page.objects.iter().find(|there| there.etag == *etag && there.size == *size) {
+            Some(equal) if self.originals == Originals::Keep || equal.created > *created => return Ok(true),
+            Some(_) => "is an older file with the same content; keep it, and remove the source with `gossip-cdn rm`",
+            None if self.force => return Ok(false),
+            None => "exists already; --force replaces it",
+        };
+        Err(CommandError::Conflict(printable(&format!("{to} {why}"))))
     }
 
-    async fn write(&self, Step { source, etag, size, to }: &Step) -> Result<(), CommandError> {
+    async fn write(&self, Step { source, etag, size, to, .. }: &Step) -> Result<(), CommandError> {
         let (client, condition) = (&self.client, (!self.force).then_some(("if-none-match", "*")));
         match source {
             Source::Object(path) => {
@@ -217,8 +227,9 @@ impl Copier<'_> {
                 let source = escaped_path(&path.to_string());
                 let headers = [("x-amz-copy-source", source.as_str()), ("x-amz-copy-source-if-match", etag.as_str())];
                 let request =
-                    headers.into_iter().chain(acl).chain(condition).fold(self.s3(Method::PUT, to, ""), ClientRequest::insert_header);
-                confirm_copy(remote::success("the node", *size, request.send_body("")).await.map_err(of_s3)?).await
+                    || headers.into_iter().chain(acl).chain(condition).fold(self.s3(Method::PUT, to, ""), ClientRequest::insert_header);
+                confirm_copy(with_retries(async || remote::success("the node", *size, request().send_body("")).await).await.map_err(of_s3)?)
+                    .await
             }
             Source::Blob(id) => {
                 let download = client.read(&format!("/blobs/{id}")).insert_header((header::IF_MATCH, etag.as_str()));
@@ -233,7 +244,8 @@ impl Copier<'_> {
     }
 
     async fn acl_to_keep(&self, from: &KeyRef, to: &KeyRef) -> Result<Option<&'static str>, CommandError> {
-        let response = remote::success("the node", 0, self.s3(Method::GET, from, "?acl").send()).await.map_err(of_s3)?;
+        let response =
+            with_retries(async || remote::success("the node", 0, self.s3(Method::GET, from, "?acl").send()).await).await.map_err(of_s3)?;
         let acl = match remote::header(&response, OWN_ACL) {
             Some("private") => Some("private"),
             Some("public-read") if self.originals == Originals::Delete && from.bucket == to.bucket => Some("public-read"),
