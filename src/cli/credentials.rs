@@ -3,7 +3,7 @@
 //! The first of these keys is used:
 //!
 //! 1. `GOSSIP_CDN_KEY`;
-//! 2. the key that `login` saved for the node;
+//! 2. the key that `login` saved for the node, unless the command needs the admin key and 4 has it;
 //! 3. an issued key in the AWS variables, unless the command manages the node ([`Purpose`]);
 //! 4. the admin key, if the node runs on this machine and this user can read the file;
 //! 5. the root key in `GOSSIP_CDN_ROOT_KEY` and `GOSSIP_CDN_ROOT_SECRET`, or else any key in the AWS variables.
@@ -65,6 +65,8 @@ pub(crate) struct Staleness {
 enum Purpose {
     Data,
     Management,
+    /// It changes the members or their disks, or gets secrets. Only the admin key may do that.
+    Ownership,
 }
 
 fn key_in_variables(id: &str, secret: &str) -> Option<Key> {
@@ -88,6 +90,12 @@ impl Connection {
     pub(crate) async fn admin(self) -> Result<Client, CommandError> {
         let (client, logins) = self.without_key()?;
         with_key(client, &logins, Purpose::Management).await
+    }
+
+    /// A client for a command that needs the admin key.
+    pub(crate) async fn owner(self) -> Result<Client, CommandError> {
+        let (client, logins) = self.without_key()?;
+        with_key(client, &logins, Purpose::Ownership).await
     }
 
     /// A client for a command that reads blobs, at the nodes in `from` or else at those in their links. If all of these
@@ -133,6 +141,12 @@ async fn with_key(mut client: Client, logins: &Logins, purpose: Purpose) -> Resu
         return client.with_key(Key::parse(&text, "GOSSIP_CDN_KEY").ok_or_else(malformed)?);
     }
     if let Some(key) = logins.key_for(&client.node) {
+        if purpose == Purpose::Ownership
+            && client.node.is_on_this_machine()
+            && let Ok(admin) = with_admin_key(&client).await
+        {
+            return Ok(admin);
+        }
         return client.with_key(key);
     }
     let aws = key_in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");

@@ -71,9 +71,9 @@ pub(crate) async fn run(screen: &Screen, command: DiskCommand) -> Outcome {
             let disks: Verbatim<DisksResponse> = connection.admin().await?.json("/-/disks").await?;
             screen.show(&disks.json, &rows(&disks.read))?;
         }
-        DiskCommand::Add(AddArgs { disk, force, connection }) => add(screen, &connection.admin().await?, &disk, force).await?,
+        DiskCommand::Add(AddArgs { disk, force, connection }) => add(screen, &connection.owner().await?, &disk, force).await?,
         DiskCommand::Rm(RemoveArgs { disk, force, connection }) => {
-            remove(screen, &connection.admin().await?, &disk, force).await?;
+            remove(screen, &connection.owner().await?, &disk, force).await?;
             let outcome = if force { "is forgotten, and its files were not moved" } else { "can be unmounted" };
             screen.show(
                 &json!({ "removed": disk.path.display().to_string(), "files_moved": !force }),

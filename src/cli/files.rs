@@ -12,12 +12,14 @@ pub(crate) mod space;
 use std::fmt;
 use std::str::FromStr;
 
+use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse};
 use gossip_cdn_schema::plural::counted;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::address::BlobName;
 use crate::bucket::KeyRef;
+use crate::client::{Client, with_query};
 use crate::error::CommandError;
 use crate::screen::{Screen, bytes};
 
@@ -56,6 +58,24 @@ fn announce(screen: &Screen, json: &Value, text: &str) -> Result<(), CommandErro
         Err(CommandError::ReaderGone) => Ok(()),
         result => result,
     }
+}
+
+/// Visits the versions and the delete markers of all keys with a prefix.
+async fn for_each_version(
+    client: &Client,
+    bucket: &str,
+    prefix: &str,
+    mut visit: impl FnMut(ObjectVersionResponse),
+) -> Result<(), CommandError> {
+    let (mut after, mut after_version) = (Some(String::new()), None);
+    while after.is_some() {
+        let query =
+            [("prefix", Some(prefix.to_owned())), ("after", after), ("after_version", after_version), ("limit", Some(PAGE.to_string()))];
+        let page: ObjectVersionsResponse = client.json(&with_query(&format!("/-/versions/{bucket}"), &query)).await?;
+        page.versions.into_iter().for_each(&mut visit);
+        (after, after_version) = (page.next, page.next_version);
+    }
+    Ok(())
 }
 
 /// A number of files, and their size.

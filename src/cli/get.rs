@@ -7,7 +7,6 @@ mod folder;
 
 use std::io;
 use std::path::{Path, PathBuf, is_separator};
-use std::str::FromStr;
 
 use clap::Args;
 use gossip_cdn_client::get::{self, Break, Progress, WantedBlob, describe, holds};
@@ -15,11 +14,11 @@ use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::json;
 
 use super::address::{BlobName, BlobRef};
-use super::bucket::KeyRef;
 use super::client::Client;
 use super::credentials::Staleness;
 use super::credentials::clients_at;
 use super::error::{CommandError, Tally};
+use super::files::Operand;
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
 
@@ -35,7 +34,7 @@ const EXTENSION_MAX: usize = 20;
 pub struct GetArgs {
     /// Files to download, or folders of buckets with a final /
     #[arg(required = true, value_name = "ID|LINK|BUCKET/PATH")]
-    sources: Vec<DownloadSource>,
+    sources: Vec<Operand>,
     /// Output file or folder, or - for standard output (the default). A path that ends in / is created as a folder
     #[arg(short, long, value_name = "FILE|DIR")]
     output: Option<PathBuf>,
@@ -46,21 +45,6 @@ pub struct GetArgs {
     staleness: Staleness,
     #[command(flatten)]
     connection: Connection,
-}
-
-/// Something to download.
-#[derive(Debug, Clone)]
-enum DownloadSource {
-    Blob(BlobName),
-    Path(KeyRef),
-}
-
-impl FromStr for DownloadSource {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text.contains('/') && !text.contains("://") { text.parse().map(Self::Path) } else { text.parse().map(Self::Blob) }
-    }
 }
 
 /// Where the bytes go.
@@ -79,9 +63,9 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     let (mut blobs, mut files, mut folders) = (Vec::new(), Vec::new(), Vec::new());
     for source in sources {
         match source {
-            DownloadSource::Blob(name) => blobs.push(name),
-            DownloadSource::Path(path) if is_folder(&path.key) => folders.push(path),
-            DownloadSource::Path(path) => files.push(path_of(&path.bucket, &path.key)),
+            Operand::Blob(name) => blobs.push(name),
+            Operand::Path(path) if is_folder(&path.key) => folders.push(path),
+            Operand::Path(path) => files.push(path_of(&path.bucket, &path.key)),
         }
     }
     let destination = destination(output, blobs.len() + files.len())?;

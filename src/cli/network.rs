@@ -225,7 +225,7 @@ impl NamedMembers {
 }
 
 pub(crate) async fn introduce(screen: &Screen, IntroduceArgs { other, connection }: IntroduceArgs) -> Outcome {
-    call(screen, &connection.admin().await?, &other).await
+    call(screen, &connection.owner().await?, &other).await
 }
 
 /// Makes the client's node call another node, now and until that answers.
@@ -239,7 +239,7 @@ pub(crate) async fn call(screen: &Screen, client: &Client, other: &NodeUrl) -> O
 }
 
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
-    let client = arguments.connection.admin().await?;
+    let client = arguments.connection.owner().await?;
     let named = NamedMembers::ask(&client).await?;
     let ids: Vec<String> = arguments.members.iter().map(|word| named.find(word)).collect::<Result<_, _>>()?;
     if !arguments.yes {

@@ -101,7 +101,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
-    let client = connection.admin().await?;
+    let client = connection.owner().await?;
     let answer: InvitationResponse = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     let invitation = printable(&answer.invitation);
     // `echo` is built into the shell, so the invitation does not appear in the process list.
@@ -125,7 +125,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
 }
 
 pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection }: ExpelArgs) -> Outcome {
-    let client = connection.admin().await?;
+    let client = connection.owner().await?;
     let known: Members = client.json("/members").await?;
     let named = NamedMembers::ask(&client).await?;
     let expelled: Vec<Expelled> = expelled.iter().map(|word| Expelled::find(word, &known, &named)).collect::<Result<_, _>>()?;

@@ -62,7 +62,7 @@ async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Ver
 }
 
 pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, connection }: SettingsArgs) -> Outcome {
-    let client = connection.admin().await?;
+    let client = connection.owner().await?;
     let shown = if changes.is_empty() { client.json("/-/placement").await? } else { change(&client, &changes).await? };
     let away = humantime::format_duration(Duration::from_secs(shown.read.away.into()));
     let code = printable(shown.read.code.as_deref().unwrap_or("off"));
@@ -74,7 +74,7 @@ pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, connection
 }
 
 pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }: DrainArgs) -> Outcome {
-    let client = connection.admin().await?;
+    let client = connection.owner().await?;
     if !undo && !force {
         check_uploads(&client.json("/-/placement").await?)?;
     }

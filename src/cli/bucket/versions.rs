@@ -46,6 +46,9 @@ pub(super) struct RestoreArgs {
     /// The time to go back to: "2026-12-24 18:00" in local time, or with an offset such as 2026-12-24T17:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Timestamp,
+    /// Only say how many files would change
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -74,21 +77,23 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
     )
 }
 
-pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, connection }: RestoreArgs) -> Result<(), CommandError> {
+pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, dry_run, connection }: RestoreArgs) -> Result<(), CommandError> {
     let client = connection.client().await?;
     let path = format!("/-/buckets/{}/restore", folder.bucket);
     let mut after = Some(String::new());
     let mut restored = 0;
     let mut deleted = 0;
     while after.is_some() {
-        let query = [("prefix", Some(folder.prefix())), ("at", Some(at.to_string())), ("after", after)];
+        let query =
+            [("prefix", Some(folder.prefix())), ("at", Some(at.to_string())), ("after", after), ("dry_run", Some(dry_run.to_string()))];
         let step: RestoreResponse = client.change(Method::POST, &with_query(&path, &query)).await?;
         restored += step.restored;
         deleted += step.deleted;
         after = step.next;
     }
+    let [restore, delete] = if dry_run { ["would restore", "delete"] } else { ["restored", "deleted"] };
     screen.show(
         &json!({ "at": at.to_string(), "restored": restored, "deleted": deleted }),
-        &format!("back to {at}: restored {}, and deleted {deleted} that did not exist then", counted(restored, "file")),
+        &format!("back to {at}: {restore} {}, and {delete} {deleted} that did not exist then", counted(restored, "file")),
     )
 }

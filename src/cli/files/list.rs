@@ -2,11 +2,11 @@
 
 use clap::Args;
 use gossip_cdn_schema::blobs::BlobResponse;
-use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
+use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse, ObjectVersionResponse};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::PAGE;
+use super::{PAGE, for_each_version};
 use crate::bucket::{self, KeyRef};
 use crate::client::{Client, with_query};
 use crate::credentials::Staleness;
@@ -25,6 +25,9 @@ pub struct LsArgs {
     /// Also list the files in all subfolders
     #[arg(short, long, requires = "path", conflicts_with = "Selection")]
     recursive: bool,
+    /// List all versions of the file, or of the files in and below the folder. `get ID` downloads one
+    #[arg(long, requires = "path", conflicts_with = "Selection")]
+    versions: bool,
     #[command(flatten)]
     staleness: Staleness,
     #[command(flatten)]
@@ -70,12 +73,14 @@ struct BlobPage {
     next: Option<String>,
 }
 
-pub(crate) async fn run(screen: &Screen, LsArgs { path, recursive, staleness, selection, connection }: LsArgs) -> Outcome {
+pub(crate) async fn run(screen: &Screen, LsArgs { path, recursive, versions, staleness, selection, connection }: LsArgs) -> Outcome {
     if selection.name.is_some() && selection.order.as_ref().is_some_and(|order| order != "name") {
         return Err(CommandError::Usage("--name always sorts by name: omit --order".into()));
     }
     let client = connection.client().await?;
-    if let Some(path) = path {
+    if let Some(path) = path.as_ref().filter(|_| versions) {
+        list_versions(screen, &client.reading(staleness.stale), path).await?;
+    } else if let Some(path) = path {
         list_path(screen, &client.reading(staleness.stale), &path, recursive).await?;
     } else if selection.lost || selection.at_risk {
         health::print(screen, &client, if selection.lost { Listing::Lost } else { Listing::AtRisk }).await?;
@@ -85,6 +90,27 @@ pub(crate) async fn run(screen: &Screen, LsArgs { path, recursive, staleness, se
         list_blobs(screen, &client, selection).await?;
     }
     Ok(Tally::default())
+}
+
+async fn list_versions(screen: &Screen, client: &Client, path: &KeyRef) -> Result<(), CommandError> {
+    let mut versions = Vec::new();
+    for_each_version(client, &path.bucket, &path.key, |version| versions.push(version)).await?;
+    versions.retain(|version| version.key == path.key || version.key.starts_with(&path.prefix()));
+    if versions.is_empty() && !path.key.is_empty() {
+        return Err(path.explain_absence(client).await);
+    }
+    let mut rows = vec![["WRITTEN", "SIZE", "STATE", "ID", "NAME"].map(String::from).to_vec()];
+    for ObjectVersionResponse { id, key, latest, size, created, .. } in &versions {
+        let state = if id.is_none() {
+            "deleted"
+        } else if *latest {
+            "current"
+        } else {
+            "earlier"
+        };
+        rows.push(vec![created.clone(), bytes(*size), state.into(), id.clone().unwrap_or_else(|| "-".into()), key.clone()]);
+    }
+    screen.show(&json!({ "versions": versions }), &table(&rows))
 }
 
 async fn list_path(screen: &Screen, client: &Client, path: &KeyRef, recursive: bool) -> Result<(), CommandError> {

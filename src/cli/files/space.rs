@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse};
+use gossip_cdn_schema::buckets::ObjectVersionResponse;
 use gossip_cdn_schema::placement::PlacementResponse;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Amount, PAGE};
+use super::{Amount, for_each_version};
 use crate::bucket::{self, KeyRef};
-use crate::client::{Client, with_query};
+use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, bytes, printable, table};
 use crate::{Connection, Outcome};
@@ -52,17 +52,12 @@ impl Report {
 
     /// Counts all versions in a folder. `name_of` gives the entry for a key.
     async fn add_folder(&mut self, client: &Client, folder: &KeyRef, name_of: impl Fn(&str) -> String) -> Result<(), CommandError> {
-        let (mut after, mut after_version) = (Some(String::new()), None);
-        while after.is_some() {
-            let query =
-                [("prefix", Some(folder.prefix())), ("after", after), ("after_version", after_version), ("limit", Some(PAGE.to_string()))];
-            let page: ObjectVersionsResponse = client.json(&with_query(&format!("/-/versions/{}", folder.bucket), &query)).await?;
-            for ObjectVersionResponse { key, latest, size, .. } in page.versions.into_iter().filter(|version| version.id.is_some()) {
+        let count = |ObjectVersionResponse { id, key, latest, size, .. }| {
+            if id.is_some() {
                 self.count(name_of(&key), |space| if latest { space.current.add(size) } else { space.earlier.add(size) });
             }
-            (after, after_version) = (page.next, page.next_version);
-        }
-        Ok(())
+        };
+        for_each_version(client, &folder.bucket, &folder.prefix(), count).await
     }
 
     async fn add_blobs(&mut self, client: &Client) -> Result<(), CommandError> {

@@ -31,7 +31,7 @@ pub struct RecoverArgs {
 }
 
 pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: RecoverArgs) -> Outcome {
-    let client = connection.admin().await?;
+    let client = connection.owner().await?;
     let mut patient = client.clone();
     patient.time_limit = RECOVERING;
     let answer: RecoveryResponse = patient.change(Method::POST, &format!("/-/recover?confirm={yes}")).await?;

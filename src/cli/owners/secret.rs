@@ -30,7 +30,7 @@ pub(crate) async fn run(screen: &Screen, SecretArgs { hosts, new, connection }: 
         return generate(screen);
     }
     let may_generate = hosts.is_empty() && !connection.is_named();
-    match connection.admin().await?.change(Method::POST, "/-/secret").await {
+    match connection.owner().await?.change(Method::POST, "/-/secret").await {
         Ok(settings) => show(screen, settings, hosts),
         Err(CommandError::Unreachable(_)) if may_generate => {
             screen.note("No node runs on this machine, so this is a new secret, for GOSSIP_CDN_SECRET on all nodes of a new network.");

@@ -109,6 +109,9 @@ pub(crate) struct RestoreQuery {
     /// The value of `next` in the response to the previous step.
     #[serde(default)]
     after: String,
+    /// Only count the objects, and change nothing.
+    #[serde(default)]
+    dry_run: bool,
 }
 
 /// Gives objects the content that they had at an earlier time, in a bucket that keeps versions.
@@ -128,7 +131,8 @@ pub(crate) async fn restore_folder(
 ) -> Result<HttpResponse, HttpError> {
     let bad = || Error::Invalid("bad-query", "`at` must be a time in the past, such as 2026-12-24T17:00:00Z.".to_owned());
     let at = parse_rfc3339(&query.at).filter(|at| *at <= service.now()).ok_or_else(bad)?;
-    let Reverted { restored, deleted, next } = service.revert(&auth::principal(&request), &name, (&query.prefix, &query.after), at).await?;
+    let Reverted { restored, deleted, next } =
+        service.revert(&auth::principal(&request), &name, (&query.prefix, &query.after), at, query.dry_run).await?;
     Ok(HttpResponse::Ok().json(RestoreResponse { restored, deleted, next }))
 }
 

@@ -175,7 +175,14 @@ impl Service {
 
     /// Gives the next keys under `prefix`, after the key `after`, the content that they had at the time `at`. It only
     /// adds versions and delete markers, so it can be undone in the same way. No bytes are copied.
-    pub async fn revert(&self, author: &Principal, bucket: &str, (prefix, after): (&str, &str), at: WallTime) -> Result<Reverted, Error> {
+    pub async fn revert(
+        &self,
+        author: &Principal,
+        bucket: &str,
+        (prefix, after): (&str, &str),
+        at: WallTime,
+        is_dry_run: bool,
+    ) -> Result<Reverted, Error> {
         for right in [Right::Read, Right::Write, Right::Delete] {
             self.authorize_private(author, right, Resource::Listing(self.buckets.owner, bucket, prefix))?;
         }
@@ -183,7 +190,14 @@ impl Service {
         let page = self.buckets.versions(&freshness, bucket, KeyQuery { prefix, delimiter: "", after, limit: REVERT_PAGE }, None).await?;
         let bucket = self.versioned_bucket(&freshness, bucket).await?;
         let keys = page.versions.iter().filter(|(_, is_latest)| *is_latest).map(|(version, _)| version.key.as_str());
-        let reverts = stream::iter(keys).map(|key| self.revert_key(author, (&bucket, key), at)).buffer_unordered(REVERTS_AT_ONCE);
+        let revert = async |key| {
+            let action = self.revert_of(&bucket, key, at)?;
+            if let Some(action) = action.clone().filter(|_| !is_dry_run) {
+                self.edit(author, (&bucket, key), (action, false), &WriteOptions::default()).await?;
+            }
+            Ok::<_, Error>(action)
+        };
+        let reverts = stream::iter(keys).map(&revert).buffer_unordered(REVERTS_AT_ONCE);
         let actions: Vec<Option<Action>> = reverts.try_collect().await?;
         let deleted = actions.iter().flatten().filter(|action| **action == Action::Mark).count() as u64;
         Ok(Reverted { restored: actions.iter().flatten().count() as u64 - deleted, deleted, next: page.next.map(|(key, _)| key) })
@@ -208,8 +222,8 @@ impl Service {
         bucket.ok_or_else(|| Error::Conflict("no-versions", why.to_owned()))
     }
 
-    /// Returns what it has done; `None` if the key is as it was.
-    async fn revert_key(&self, author: &Principal, (bucket, key): (&Bucket, &str), at: WallTime) -> Result<Option<Action>, Error> {
+    /// What takes a key back to that time; `None` if it is as it was.
+    fn revert_of(&self, bucket: &Bucket, key: &str, at: WallTime) -> Result<Option<Action>, Error> {
         let versions = self.buckets.versions_of(&bucket.name, key)?;
         let then = versions.iter().find(|version| version.date.time <= at).filter(|version| !version.is_marker);
         let action = match (then, versions.first().filter(|version| !version.is_marker)) {
@@ -220,7 +234,7 @@ impl Service {
             }
             (Some(then), _) => Action::Revert(then.id),
         };
-        self.edit(author, (bucket, key), (action.clone(), false), &WriteOptions::default()).await.map(|_| Some(action))
+        Ok(Some(action))
     }
 
     /// What a revert to that version would give its key.
