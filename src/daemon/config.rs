@@ -14,6 +14,7 @@ mod hosts;
 mod join;
 mod lan;
 mod peers;
+mod rates;
 mod remote_tier;
 mod root_key;
 mod secret;
@@ -39,7 +40,7 @@ use gossip_cdn_protocol::model::object;
 use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
-use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
+use gossip_cdn_server::timeout::{CLIENT_IDLE, ClientTimeout};
 use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
 use gossip_cdn_service::auth::{FAILED_LOGINS, LinkAliases, RootKey};
@@ -78,20 +79,11 @@ const CACHE_LEAST: Size = Size(1 << 20);
 const CACHE_MOST: Size = Size(1 << 40);
 /// Default time from the start of one scrub to the start of the next.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Default speed of a scrub. A guess: it reads 40 TiB in that time, at a tenth of a slow disk's speed.
-const SCRUB_RATE: Size = Size(16 << 20);
-const SCRUB_RATE_LEAST: Size = Size(1 << 10);
-/// Default speed at which a node takes copies over. A guess: half of a gigabit link.
-const REPAIR_RATE: Size = Size(64 << 20);
-/// Default speed at which a node relays for one member. The same guess.
-const RELAY_RATE: Size = Size(64 << 20);
 const WORKERS_MOST: usize = 256;
 /// Longest cluster name, in bytes: it travels in every message.
 const CLUSTER_MOST: usize = 100;
 /// Longest time that a client may stall, in seconds.
 const CLIENT_IDLE_MOST: u64 = 3600;
-/// Highest speed that can be demanded of a client, in bytes a second. More would cut off honest clients far away.
-const CLIENT_RATE_MOST: Size = Size(1 << 20);
 
 /// A setting that cannot be used: one sentence that names the flag and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -224,7 +216,8 @@ impl NodeConfig {
         let secrets = secret::find(&flags.secret_variables, &file)?;
         let warnings = warnings(&flags, &by_hand, &file, key.is_some());
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
-        let dns = dns::read(&flags, &file)?;
+        let rates = rates::read(&flags, &file)?;
+        let dns = dns::read(&flags, &file, rates.dns)?;
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
@@ -233,9 +226,7 @@ impl NodeConfig {
         let max_blob = flags.max_blob.or(file.max_blob).unwrap_or(MAX_BLOB);
         let max_uploads = flags.max_uploads.or(file.max_uploads).unwrap_or(MAX_UPLOADS);
         let client_idle = flags.client_idle.or(file.client_idle).unwrap_or(CLIENT_IDLE.as_secs());
-        let client_rate = flags.client_rate.or(file.client_rate).unwrap_or(Size(CLIENT_RATE));
         let scrub_interval = flags.scrub_interval.or(file.scrub_interval).map_or(SCRUB_INTERVAL, |span| span.0);
-        let scrub_rate = flags.scrub_rate.or(file.scrub_rate).unwrap_or(SCRUB_RATE);
         let cache = within("--cache", flags.cache.or(file.cache).unwrap_or(CACHE), CACHE_LEAST, CACHE_MOST)?;
         let workers = flags.workers.or(file.workers);
         hosts::refuse_origins([flags.origin, flags.mirror, file.origin, file.mirror])?;
@@ -270,7 +261,7 @@ impl NodeConfig {
             cluster: cluster.unwrap_or_else(|| CLUSTER.into()),
             lan,
             found: flags.found || file.found || closed,
-            relay_rate: flags.relay_rate.or(file.relay_rate).unwrap_or(RELAY_RATE).0,
+            relay_rate: rates.relay,
             voters: within("--voters", flags.voters.or(file.voters).unwrap_or(MAX_VOTERS), 1, MAX_VOTERS)?,
             votes: !(flags.no_vote || file.no_vote),
             hosts,
@@ -293,7 +284,7 @@ impl NodeConfig {
             trusted_proxies: trusted_proxies(&stronger(flags.trusted_proxy, file.trusted_proxy))?,
             client_timeout: ClientTimeout {
                 idle: Duration::from_secs(within("--client-idle", client_idle, 1, CLIENT_IDLE_MOST)?),
-                rate: within("--client-rate", client_rate, Size(0), CLIENT_RATE_MOST)?.0,
+                rate: rates.min_upload,
             },
             reserve: flags.reserve.or(file.reserve).map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
             space: flags.space.or(file.space).map(|size| size.0),
@@ -302,16 +293,13 @@ impl NodeConfig {
             placement: PlacementConfig {
                 copies: flags.copies.or(file.copies).or(Some(CopyCount::USUAL)),
                 zone: flags.zone.or(file.zone),
-                repair_rate: flags.repair_rate.or(file.repair_rate).unwrap_or(REPAIR_RATE).0,
+                repair_rate: rates.repair,
             },
             retention: flags
                 .keep_tombstones
                 .or(file.keep_tombstones)
                 .map_or_else(Retention::default, |span| Retention { tombstones: span.0, ..Retention::default() }),
-            scrub: Pace {
-                interval: Some(scrub_interval).filter(|interval| !interval.is_zero()),
-                rate: within("--scrub-rate", scrub_rate, SCRUB_RATE_LEAST, Size(u64::MAX))?.0,
-            },
+            scrub: Pace { interval: Some(scrub_interval).filter(|interval| !interval.is_zero()), rate: rates.scrub },
             cache_bytes: usize::try_from(cache.0)
                 .map_err(|_| ConfigError("--cache exceeds this machine's address space: use a smaller value".into()))?,
             workers: workers.map(|workers| within("--workers", workers, 1, WORKERS_MOST)).transpose()?,
@@ -630,7 +618,7 @@ mod tests {
     #[test]
     fn every_key_of_the_file_is_a_flag() {
         let toml = "listen = \"127.0.0.1:1\"\ndata = \"d\"\nbootstrap = [\"http://b:1/\"]\nno_bootstrap = false\nadvertise = \"http://a:1\"\npublic_url = \"https://p\"\n\
-                    cluster = \"c\"\nclosed = true\ntls_cert = \"c\"\ntls_key = \"k\"\nlan = true\nfound = true\nvoters = 3\nhost = [\"h\"]\nallow_origin = [\"https://o\"]\nmax_blob = 1\nmax_uploads = 1\nmax_connections = 16\nfailed_logins = 0\ntrusted_proxy = [\"::1\"]\nclient_idle = 5\nclient_rate = 0\nreserve = 0\nscrub_interval = \"7d\"\nscrub_rate = \"1MiB\"\ncache = \"1MiB\"\n\
+                    cluster = \"c\"\nclosed = true\ntls_cert = \"c\"\ntls_key = \"k\"\nlan = true\nfound = true\nvoters = 3\nhost = [\"h\"]\nallow_origin = [\"https://o\"]\nmax_blob = 1\nmax_uploads = 1\nmax_connections = 16\nfailed_logins = 0\ntrusted_proxy = [\"::1\"]\nclient_idle = 5\nreserve = 0\nscrub_interval = \"7d\"\nrate = [\"scrub=1MiB\", \"min-upload=0\"]\ncache = \"1MiB\"\n\
                     no_vote = true\nworkers = 1\nlog_format = \"pretty\"\nlog = \"warn\"\n";
         let config = with_file(toml, "").unwrap();
         assert_eq!(config.bootstrap, ["http://b:1"]);
@@ -667,7 +655,8 @@ mod tests {
             ("--client-idle 0", "--client-idle"),
             ("--max-connections 1", "--max-connections"),
             ("--trusted-proxy proxy", "--trusted-proxy"),
-            ("--client-rate 1GiB", "--client-rate"),
+            ("--rate min-upload=1GiB", "--rate min-upload"),
+            ("--rate repairs=1MiB", "KIND=RATE"),
             ("--cache 1", "--cache"),
             ("--workers 1000", "--workers"),
             ("--name a/b", "--name"),

@@ -305,7 +305,7 @@ def flood(world):
 
 
 def load(world):
-    world.restart("--dns-rate", "0")
+    world.restart("--rate", "dns=0")
     world.await_answers(world.nodes, world.nodes)
     said = run("dnsperf", "-s", world.first.host.address, "-Q", "10100", "-q", "1000", "-b", "4096", input=f"{DOMAIN} A\n" * 606_000)
     print(*re.findall(r"(?m)^  (?:Queries|Run time|Average Latency).*", said), sep="\n")

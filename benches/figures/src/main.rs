@@ -99,7 +99,7 @@ enum What {
         mebibytes: u64,
     },
     /// One of five nodes dies for good under reads and writes, and its copies come back. The nodes take their rate from
-    /// `GOSSIP_CDN_REPAIR_RATE`.
+    /// `GOSSIP_CDN_RATE`.
     Repair(blobs::placement::Size),
     /// A node with a tenth of the blobs' size serves all of them.
     Small(blobs::placement::Size),

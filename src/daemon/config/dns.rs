@@ -9,13 +9,12 @@ use super::{ConfigError, NodeArgs, stronger};
 /// The only port at which resolvers ask.
 const PORT: u16 = 53;
 
-pub(super) fn read(flags: &NodeArgs, file: &NodeArgs) -> Result<DnsConfig, ConfigError> {
+pub(super) fn read(flags: &NodeArgs, file: &NodeArgs, rate: Option<u32>) -> Result<DnsConfig, ConfigError> {
     let listen = stronger(flags.dns.clone(), file.dns.clone());
     let public_addresses = stronger(flags.public_address.clone(), file.public_address.clone());
-    let rate = flags.dns_rate.or(file.dns_rate);
     let geo_database = flags.geo_database.clone().or(file.geo_database.clone());
     if listen.is_empty() && (rate.is_some() || geo_database.is_some()) {
-        return Err(ConfigError("--geo-database and --dns-rate are settings of a name server: add --dns, or remove them".into()));
+        return Err(ConfigError("--geo-database and --rate dns are settings of a name server: add --dns, or remove them".into()));
     }
     Ok(DnsConfig {
         listen: listen.iter().map(|text| listen_address(text)).collect::<Result<_, _>>()?,

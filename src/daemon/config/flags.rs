@@ -110,10 +110,6 @@ pub struct NodeArgs {
     /// With --dns: a database of cities in the MaxMind DB format, which tells where clients are
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_GEO_DATABASE", help_heading = "DNS")]
     pub(super) geo_database: Option<PathBuf>,
-    /// With --dns: responses per second to one network over UDP, beyond which it has to use TCP; 0 for no limit
-    /// [default: 200]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_DNS_RATE", help_heading = "DNS")]
-    pub(super) dns_rate: Option<u32>,
     /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_CLUSTER", help_heading = "Network")]
     pub(super) cluster: Option<String>,
@@ -200,11 +196,13 @@ pub struct NodeArgs {
     /// Seconds that a client may stall in a download or an upload [default: 30]
     #[arg(long, value_name = "SECONDS", env = "GOSSIP_CDN_CLIENT_IDLE", help_heading = "Limits")]
     pub(super) client_idle: Option<u64>,
-    /// Minimum average upload rate in bytes per second, below which a client counts as idle; 0 for no minimum [default:
-    /// 240]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CLIENT_RATE", help_heading = "Limits")]
-    #[serde(deserialize_with = "as_flag")]
-    pub(super) client_rate: Option<Size>,
+    /// A rate in bytes per second, such as repair=20MiB; may be given several times. `repair` limits the copies that this
+    /// node takes over (64MiB), `scrub` the reads of a scrub (16MiB), and `relay` what it relays for one member (64MiB).
+    /// `min-upload` is the rate below which a client counts as idle (240). `dns` counts the responses to one network over
+    /// UDP (200). 0 means no limit, except for `scrub`
+    #[arg(long, value_name = "KIND=RATE", env = "GOSSIP_CDN_RATE", value_delimiter = ',', help_heading = "Limits")]
+    #[serde(deserialize_with = "one_or_more")]
+    pub(super) rate: Vec<String>,
     /// Disk space to keep free; uploads, messages and replication cannot use it [default: 5 % of the disk or 1GiB,
     /// whichever is smaller]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RESERVE", help_heading = "Storage")]
@@ -234,15 +232,6 @@ pub struct NodeArgs {
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_COPIES", help_heading = "Storage")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) copies: Option<CopyCount>,
-    /// Average rate limit for repair transfers to this node, in bytes per second; 0 for no limit [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_REPAIR_RATE", help_heading = "Storage")]
-    #[serde(deserialize_with = "as_flag")]
-    pub(super) repair_rate: Option<Size>,
-    /// Rate limit for what this node relays between members behind NAT, in bytes per second for each calling member; 0
-    /// for no limit [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RELAY_RATE", help_heading = "Network")]
-    #[serde(deserialize_with = "as_flag")]
-    pub(super) relay_rate: Option<Size>,
     /// How long a key that was deleted from a strong bucket takes space; nodes may be away for longer [default: 1h]
     #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_KEEP_TOMBSTONES", help_heading = "Storage")]
     #[serde(deserialize_with = "as_flag")]
@@ -251,10 +240,6 @@ pub struct NodeArgs {
     #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_SCRUB_INTERVAL", help_heading = "Storage")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_interval: Option<Span>,
-    /// Maximum read rate of a scrub, in bytes per second [default: 16MiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SCRUB_RATE", help_heading = "Storage")]
-    #[serde(deserialize_with = "as_flag")]
-    pub(super) scrub_rate: Option<Size>,
     /// Memory for the database's page cache; a further 50 % of this amount is used for each of: frequently read files,
     /// responses of origins, and compressed text [default: 64MiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CACHE", help_heading = "Storage")]

@@ -36,7 +36,7 @@ fn stalled(node: &Node) -> u64 {
 
 #[test]
 fn writers_that_dribble_are_cut_and_leave_nothing_behind() {
-    let node = Node::start(&["--no-bootstrap", "--client-idle", "3", "--client-rate", "1000"]);
+    let node = Node::start(&["--no-bootstrap", "--client-idle", "3", "--rate", "min-upload=1000"]);
     // Once the node has answered, all its threads have opened the files that they need.
     node.upload("first", b"first");
     let files = || std::fs::read_dir(format!("/proc/{}/fd", node.server.pid())).unwrap().count();
@@ -71,7 +71,7 @@ fn writers_that_dribble_are_cut_and_leave_nothing_behind() {
 
 #[test]
 fn a_writer_that_is_slow_but_honest_is_not_cut() {
-    let node = Node::start(&["--no-bootstrap", "--client-idle", "2", "--client-rate", "1000"]);
+    let node = Node::start(&["--no-bootstrap", "--client-idle", "2", "--rate", "min-upload=1000"]);
     let mut stream = begin(&node, "PUT /slow.bin", b"content-length: 40000\r\nconnection: close\r\n\r\n");
     // 4000 bytes a second, four times the minimum, for five times the longest wait.
     let mut answer = Vec::new();

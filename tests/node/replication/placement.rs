@@ -150,7 +150,7 @@ fn a_repair_pauses_inside_a_blob_but_delays_neither_uploads_nor_readers() {
     network.converge();
     network.nodes[1].server.kill();
     // At this rate, the first part of 4 MiB is worth an hour.
-    network.nodes[1].restart_with(&["--bootstrap", &network.bootstrap.url, "--space", "64MiB", "--repair-rate", "1kB"]);
+    network.nodes[1].restart_with(&["--bootstrap", &network.bootstrap.url, "--space", "64MiB", "--rate", "repair=1kB"]);
     let received = || network.nodes[1].status()["transfers"]["payload_bytes_received"].as_u64().unwrap();
     eventually("the first part has come", || received() > 4 * MIB);
 

@@ -32,7 +32,7 @@ fn addresses(server: &str) -> Vec<String> {
 fn the_answers_follow_the_zones_the_operator_and_the_health_of_the_nodes() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
-    let flags = "--no-bootstrap --dns 127.0.0.1:0 --dns-rate 0 --public-address 192.0.2.1 --log-format json --log info";
+    let flags = "--no-bootstrap --dns 127.0.0.1:0 --rate dns=0 --public-address 192.0.2.1 --log-format json --log info";
     let flags = flags.split(' ').map(String::from).collect();
     let first = Node::start_with(Start { flags, variables: root_key_variables(ROOT), log: Some(log.clone()), ..Start::default() });
     let server = || Some(std::fs::read_to_string(&log).ok()?.split_once("\"dns\":\"")?.1.split_once('"')?.0.to_owned());
@@ -70,5 +70,5 @@ fn a_wrong_domain_changes_nothing_and_a_right_one_is_exported() {
         assert!(answer.status == 400 && answer.text().contains(why), "{}", answer.text());
     }
     assert_eq!(node.read("/-/setup").json(), setup);
-    assert!(refusal(node_command().args(["node", "--dns-rate", "5"])).contains("add --dns"));
+    assert!(refusal(node_command().args(["node", "--rate", "dns=5"])).contains("add --dns"));
 }

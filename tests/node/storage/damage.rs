@@ -218,7 +218,7 @@ fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has
 
 #[test]
 fn a_scrub_that_was_interrupted_goes_on_where_it_was() {
-    let mut node = Node::start(&["--no-bootstrap", "--scrub-rate", "1KiB"]);
+    let mut node = Node::start(&["--no-bootstrap", "--rate", "scrub=1KiB"]);
     // The scrub pauses after its first payload to keep its pace, whichever payload that is.
     for seed in 0..3 {
         node.upload("large.bin", &noise(LARGE, 10 + 2 * seed));
