@@ -19,6 +19,7 @@ const storedKey = () => (isLocked ? sessionStorage.getItem(STORED) ?? localStora
 
 /** The current key as `ID:SECRET`, or null. */
 let key = storedKey();
+/** @type {(reason?: string) => void} */
 let changed = () => {};
 
 export const hasKey = () => key !== null;
@@ -78,7 +79,8 @@ function refusal(status, text, sent) {
 }
 
 // Unlike a bearer token, HTTP Basic can carry a secret that is not ASCII.
-const headers = (more, sent) => (sent ? { ...more, authorization: `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(sent)))}` } : { ...more });
+export const basic = (login) => `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(login)))}`;
+const headers = (more, sent) => (sent ? { ...more, authorization: basic(sent) } : { ...more });
 
 async function send(path, options, sent) {
   let answer;
@@ -96,6 +98,9 @@ async function send(path, options, sent) {
 export const ask = (path, options = {}) => send(path, options, key);
 
 export const read = async (path, options) => (await ask(path, options)).json();
+
+/** Like `read`, with a body in JSON. */
+export const sendJson = (method, path, body) => read(path, { method, headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) });
 
 /** Like `read`, for a path with a query. If the node cannot confirm that it is up to date, resolves to what it knows, with `stale` set. */
 export const readOrStale = (path) => read(path).catch(async (error) => {

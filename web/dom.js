@@ -17,7 +17,10 @@ function fill(element, properties, children) {
   return element;
 }
 
-/** An HTML element; properties that begin with "on" are listeners, children are elements or text. */
+/**
+ * An HTML element; properties that begin with "on" are listeners, children are elements or text.
+ * @type {<Tag extends keyof HTMLElementTagNameMap>(tag: Tag, properties?: Record<string, any>, ...children: any[]) => HTMLElementTagNameMap[Tag]}
+ */
 export const h = (tag, properties, ...children) => fill(document.createElement(tag), properties, children);
 
 /** The same in SVG. */
@@ -42,7 +45,7 @@ export function arrange(element, children) {
  */
 export function keepFocus(place, change) {
   const held = place.contains(document.activeElement) ? document.activeElement : null;
-  const id = held?.closest('[data-id]')?.dataset.id;
+  const id = held?.closest('[data-id]')?.getAttribute('data-id');
   change();
   if (!held || held === document.activeElement) return;
   const called = (element) => element.getAttribute('aria-label') ?? element.textContent;
@@ -81,22 +84,29 @@ export const informed = (title, ...content) => dialog(title, ...content, h('div'
 /** Asks before something that cannot be undone. Resolves to whether it may be done. */
 export const confirmed = (title, text, yes, no) => new Promise((resolve) => {
   const buttons = [h('button', { value: 'no', className: 'quiet', autofocus: true }, no), h('button', { value: 'yes', className: 'danger' }, yes)];
-  dialog(title, h('p', null, text), h('form', { method: 'dialog', className: 'row end' }, buttons)).addEventListener('close', ({ target }) => resolve(target.returnValue === 'yes'));
+  const question = dialog(title, h('p', null, text), h('form', { method: 'dialog', className: 'row end' }, buttons));
+  question.addEventListener('close', () => resolve(question.returnValue === 'yes'));
 });
 
 /** A button that opens a list of further actions. */
 export const menu = (title, ...items) => h('details', { className: 'menu' }, h('summary', { className: 'button' }, title), h('div', null, ...items));
 
 addEventListener('click', ({ target }) => {
-  for (const open of document.querySelectorAll('.menu[open]')) if (target !== open.firstChild) open.open = false;
+  for (const open of document.querySelectorAll('.menu[open]')) if (target !== open.firstChild) open.removeAttribute('open');
 });
 addEventListener('keydown', ({ key }) => {
   const open = document.querySelector('.menu[open]');
-  if (open && key === 'Escape') { open.open = false; open.firstChild.focus(); }
+  if (open && key === 'Escape') { open.removeAttribute('open'); open.querySelector('summary').focus(); }
 });
 
 /** The options of a `select`, from pairs of a value and a text. */
 export const options = (pairs) => pairs.map(([value, text]) => h('option', { value }, text));
+
+/** A field with its label. */
+export const labelled = (text, field) => h('label', null, text, field);
+
+/** A button that submits no form. */
+export const action = (text, onclick, className = 'quiet', label = null) => h('button', { type: 'button', className, 'aria-label': label, onclick }, text);
 
 /** Lines to copy, from pairs of a label and a line. */
 export const commands = (lines) => h('ul', { className: 'commands' }, lines.filter(Boolean).map(([what, line]) => h('li', null,
@@ -110,7 +120,7 @@ export const figures = (entries) => h('dl', { className: 'figures' },
 export const when = (time) => h('time', { dateTime: time, title: date(time), className: 'ago' }, ago(time));
 
 // What was just now is a while ago later.
-setInterval(() => { for (const time of document.querySelectorAll('time.ago')) show(time, ago(time.dateTime)); }, 20000);
+setInterval(() => { for (const time of document.querySelectorAll('time.ago')) show(time, ago(time.getAttribute('datetime'))); }, 20000);
 
 /** A button that copies a text, or what a function gives then, and says so. */
 export function copyButton(text, name, className) {

@@ -60,5 +60,5 @@ export const escaped = (key) => key.split('/').map(encodeURIComponent).join('/')
 
 export const called = (blob) => tame(blob.bucket ? `${blob.bucket}/${blob.key}` : blob.file_name || blob.id);
 
-/** Whether a name is that of a picture which browsers show. */
-export const isPicture = (name) => /\.(avif|bmp|gif|jpe?g|png|svg|webp)$/i.test(name);
+/** Whether a name is that of a picture. Few browsers show HEIC. */
+export const isPicture = (name) => /\.(avif|bmp|gif|hei[cf]|jpe?g|png|svg|webp)$/i.test(name);

@@ -19,7 +19,12 @@ export const onReachable = (listener) => online.add(listener);
 
 class Stream {
   constructor(path, handlers, caught) {
-    Object.assign(this, { path, handlers, caught, control: null, timer: 0, first: true });
+    this.path = path;
+    this.handlers = handlers;
+    this.caught = caught;
+    this.control = null;
+    this.timer = 0;
+    this.first = true;
     this.connect();
   }
 

@@ -12,43 +12,47 @@ import { riskView } from './files/risk.js';
 import { forgetLinks } from './files/share.js';
 import { forgetUploads } from './files/uploads.js';
 import { count, isId } from './format.js';
-import { keysView } from './keys.js';
+import { banner, chip, hideHealth, showHealth } from './health.js';
+import { icon } from './icons.js';
 import { messagesView } from './network/messages.js';
 import { networkView } from './network/network.js';
 import { problem, whileUnreachable } from './notices.js';
 import { may, setPermissions } from './rights.js';
 import { account, signInView } from './signin.js';
-import { conflicts, files, general, keys, messages, network, overview, risk, sites } from './texts.js';
+import { conflicts, files, general, messages, network, risk, titles } from './texts.js';
 
-/** A view in `traffic/`. Those need the library for graphs, so they are loaded only when one is opened. */
+/** A view in `traffic/` or `manage/`, which is loaded only when it is opened. */
 const onDemand = (module, view) => (where, ...parts) => {
   let stop = () => { stop = null; };
-  import(`./traffic/${module}.js`).then((views) => { stop &&= views[view](where, ...parts); }, (error) => stop && show(where, problem(error, () => location.reload())));
+  import(`./${module}.js`).then((views) => { stop &&= views[view](where, ...parts); }, (error) => stop && show(where, problem(error, () => location.reload())));
   return () => stop?.();
 };
 
 /** The views, by the first part of their address. The other parts are their arguments. `tab` is the view that they lie below. */
 const VIEWS = new Map(Object.entries({
-  '': { title: overview.title, right: 'read', draw: onDemand('overview', 'overviewView') },
-  traffic: { title: overview.title, tab: '', draw: onDemand('sites', 'bucketView') },
-  files: { title: files.title, draw: homeView },
+  '': { title: titles.overview, icon: icon('overview'), right: 'read', draw: onDemand('traffic/overview', 'overviewView') },
+  traffic: { title: titles.overview, tab: '', draw: onDemand('manage/sites', 'bucketView') },
+  files: { title: files.title, icon: icon('folder'), draw: homeView },
   buckets: { title: files.title, tab: 'files', draw: (place, name, ...folders) => (name ? folderView(place, name, ...folders) : homeView(place)) },
   blob: { title: files.title, tab: 'files', draw: (place, id) => (isId(id) ? fileView(place, id) : homeView(place)) },
   'at-risk': { title: risk.title, tab: 'files', right: 'read', draw: riskView },
-  sites: { title: sites.title, right: 'read', draw: onDemand('sites', 'sitesView') },
-  keys: { title: keys.title, right: 'admin', draw: keysView },
-  network: { title: network.title, right: 'read', draw: networkView },
+  space: { title: titles.space, tab: 'files', draw: onDemand('manage/space', 'spaceView') },
+  links: { title: titles.links, icon: icon('link'), draw: onDemand('manage/links', 'linksView') },
+  sites: { title: titles.sites, icon: icon('site'), right: 'read', draw: onDemand('manage/sites', 'sitesView') },
+  keys: { title: titles.keys, icon: icon('key'), right: 'admin', draw: onDemand('manage/keys', 'keysView') },
+  network: { title: network.title, icon: icon('network'), right: 'read', draw: networkView },
   messages: { title: messages.title, tab: 'network', right: 'read', draw: messagesView },
   conflicts: { title: conflicts.title, right: 'read', draw: (place, id) => conflictsView(place, isId(id) ? id : undefined) },
 }));
-const TABS = new Map([...VIEWS].filter(([, view]) => view.tab === undefined).map(([name, { title }]) => [name, h('a', { href: `#/${name}` }, title)]));
+const TABS = new Map([...VIEWS].filter(([, view]) => view.tab === undefined).map(([name, view]) => [name, h('a', { href: `#/${name}` }, view.icon, view.title)]));
 const isAllowed = (name) => VIEWS.has(name) && (!VIEWS.get(name).right || may(VIEWS.get(name).right));
 
 const place = document.getElementById('page');
 const navigation = document.getElementById('views');
 const exposed = h('p', { id: 'exposed', role: 'alert', hidden: true }, general.exposed);
-const health = h('p', { id: 'health', role: 'status', hidden: true });
-place.before(exposed, health);
+place.before(exposed, banner);
+navigation.after(chip);
+TABS.get('links').hidden = !isLocked;
 
 let isSignedIn = false;
 let leave = () => {};
@@ -94,7 +98,7 @@ function start(reason) {
   forgetUploads();
   for (const element of document.querySelectorAll('dialog, .account, .toast')) element.remove();
   show(navigation);
-  health.hidden = true;
+  hideHealth();
   document.title = 'Gossip CDN';
   if (!hasKey()) { signInView(place, reason, enter); return; }
   const waiting = h('p', { className: 'soft' }, general.loading);
@@ -109,19 +113,11 @@ async function poll() {
   try {
     const status = await read(may('read') ? '/status' : '/-/whoami');
     TABS.get('conflicts').hidden = !status.conflicts;
-    show(TABS.get('conflicts'), conflicts.title, h('span', { className: 'badge' }, count(status.conflicts ?? 0)));
+    show(TABS.get('conflicts'), icon('warning'), conflicts.title, h('span', { className: 'badge' }, count(status.conflicts ?? 0)));
     exposed.hidden = !status.exposed;
-    if (may('read')) showHealth(await read('/-/health'));
+    const health = may('read') && await read('/-/health');
+    if (health && may('read')) showHealth(health);
   } catch { /* The banner tells that the node does not answer. */ }
-}
-
-/** Says whether the files of the whole network have their copies. */
-function showHealth({ summary, files: counts }) {
-  const isGone = counts?.lost + counts?.unavailable > 0;
-  const link = isGone || counts?.under_replicated ? [' ', h('a', { href: '#/at-risk' }, risk.show)] : null;
-  if (health.firstChild?.textContent !== summary) show(health, summary, link);
-  health.className = isGone ? 'gone' : link ? 'warning' : 'soft';
-  health.hidden = !may('read') || !Object.values(counts ?? {}).some(Boolean);
 }
 
 whileUnreachable(general.offline);

@@ -3,7 +3,7 @@
 import { isLocked } from './api.js';
 
 /** Rights that another right includes. The admin right includes all. */
-const INCLUDED_IN = { create: 'write', metrics: 'read' };
+const INCLUDED_IN = { create: 'write', put: 'write', metrics: 'read' };
 
 let permissions = [];
 let isAdminKey = false;

@@ -50,4 +50,4 @@ export function signInView(place, reason, done) {
 
 /** The id of the current key, and a button that calls `signOut`. */
 export const account = (caller, signOut) => h('span', { className: 'account' },
-  h('code', { title: caller.may.join(' ') }, tame(caller.id)), h('button', { type: 'button', className: 'quiet small', onclick: signOut }, texts.signOut));
+  h('span', { title: `${caller.id}: ${caller.may.join(' ')}` }, tame(caller.name ?? caller.id)), h('button', { type: 'button', className: 'quiet small', onclick: signOut }, texts.signOut));

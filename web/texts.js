@@ -33,13 +33,16 @@ export const signing = {
 };
 
 const HOUR = 3600;
-const DAY = 24 * HOUR;
+export const DAY = 24 * HOUR;
 
 export const share = {
   share: 'Share', title: (name) => `Share ${name}`,
   who: 'Who', audiences: { anybody: 'Anybody with the link', keys: 'Only people who sign in with a key' },
   period: 'For how long', periods: [[HOUR, '1 hour'], [DAY, '1 day'], [7 * DAY, '1 week'], [30 * DAY, '30 days'], [365 * DAY, '1 year']],
-  create: 'Create link',
+  create: 'Create link', name: 'Name in your list of links (optional)', password: 'Password (optional)', quota: 'Most that they can add, in GiB',
+  rights: 'They can', presets: { read: 'View and download', both: 'View, download and add files', upload: 'Only add files' },
+  uploadUntil: (when) => `Anybody with this link can add files until ${when}, and sees none.`,
+  mayAdd: 'They can also add files, but replace none.', needsPassword: 'They need the password too.',
   public: 'Anybody who can reach a node can open this link. It does not expire.',
   withKey: 'This link opens after signing in with a key that has the right to read it.',
   fileUntil: (when) => `Anybody with this link can open the file until ${when}.`,
@@ -48,12 +51,7 @@ export const share = {
   publicFiles: 'The files in this folder are public, so their own addresses keep working after the link expires.',
   onlyHere: 'This link works only on this machine. For other devices, open this page under an address that they can reach, and share it again.',
   qrOf: (name) => `QR code for the link to ${name}`,
-  revoke: 'Revoke link', revoked: 'The link was revoked.', revokeEarlier: 'Revoke an earlier link', paste: 'Paste the link',
-};
-
-export const gallery = {
-  previous: 'Previous', next: 'Next', download: 'Download', position: (number, all) => ` ${count(number)} of ${count(all)}`,
-  cannotShow: 'This file cannot be shown. Try to download it.',
+  revoke: 'Revoke link', revoked: 'The link was revoked.',
 };
 
 export const files = {
@@ -64,11 +62,11 @@ export const files = {
   needsBucket: 'Nothing was uploaded. Folders go into buckets: open or create a bucket, and drop the folder there.',
   hiddenSkipped: (number) => `Left out ${plural(number, 'hidden file', 'hidden files')}.`,
   copyLink: 'Copy link', open: 'Open', download: 'Download', details: 'Details',
-  name: 'Name', size: 'Size', copies: 'Copies', modified: 'Modified', folder: 'folder', conflict: 'conflict',
+  name: 'Name', size: 'Size', copies: 'Copies', modified: 'Modified', conflict: 'conflict',
   counted: (number) => plural(number, 'file', 'files'),
-  search: 'Search', searchHint: 'Word in a file name, or full id', filterHint: 'Part of a name in this folder',
-  sort: 'Sort by', orders: { name: 'name', newest: 'newest first', largest: 'largest first' },
-  layout: 'View', layouts: { list: 'list', grid: 'grid' },
+  search: 'Search', searchHint: 'Search by word or id', filterHint: 'Search this folder',
+  sort: 'Sort by', orders: { name: 'By name', newest: 'Newest', largest: 'Largest' },
+  layout: 'View', layouts: { list: 'List', grid: 'Grid' },
   shown: (number, more, searched) => `${count(number)} shown${searched ? `, from the first ${count(searched)} names` : more ? ', more available' : ''}`,
   none: 'No files yet.', noneHint: 'Drop a file on this page to get a link to it, or use a terminal:',
   notFound: (text) => `No file name contains a word starting with “${text}”.`, noMatch: (text) => `No name contains “${text}”.`,
@@ -95,7 +93,7 @@ export const uploads = {
   cancelled: 'cancelled', unreadable: 'the file has changed or is gone; choose it again',
   exists: 'not uploaded: this folder already has a file of that name',
   failed: (why) => `not uploaded: ${why}`,
-  replace: 'Replace', replaceAll: 'Replace all', cancelAll: 'Cancel all', copyAll: 'Copy all links', dismiss: 'Dismiss',
+  total: 'All uploads', keepBoth: 'Keep both', replace: 'Replace', replaceAll: 'Replace all', cancelAll: 'Cancel all', copyAll: 'Copy all links', dismiss: 'Dismiss',
   cancelOne: (name) => `Cancel ${name}`, dismissOne: (name) => `Dismiss ${name}`,
   done: (name) => `Uploaded ${name}`, progress: (name) => `Upload of ${name}`,
 };
@@ -104,7 +102,7 @@ export const buckets = {
   title: 'Buckets', create: 'New bucket', nameRule: '3 to 63 lowercase letters, digits, hyphens and dots.',
   none: 'No buckets yet. A bucket holds folders and files, for you and for S3 clients.',
   empty: 'This folder is empty.', emptyHint: 'Drop files or folders on this page to upload them here.',
-  contents: 'Contents', readers: 'Access', zip: 'Download as a zip',
+  contents: 'Contents', readers: 'Access', zip: 'Download as a zip', space: 'What uses the space',
   public: 'anybody can read', listable: 'anybody can read and list', private: 'private', site: 'published as a site', open: 'anybody can read and write', partly: 'partly public',
   publish: 'Make the bucket public', hide: 'Make the bucket private',
   publishTitle: (name) => `Make ${name} public?`, publishText: 'Everybody who knows the address of a file in this bucket can then read it without a key.', publishYes: 'Make it public',
@@ -121,28 +119,14 @@ export const buckets = {
 };
 
 export const risk = {
-  title: 'Files that lack copies', show: 'Show them',
+  title: 'Files that lack copies', show: 'Show them', safety: 'Is the data safe?',
+  states: { safe: 'Replicated', single: '1 copy', copying: 'Copying', atRisk: 'At risk' },
   lead: 'Nodes replace missing copies by themselves. A file without any copy comes back only with a node that has it, or from a backup.',
   none: 'All files have their copies.', copies: (number) => (number ? count(number) : 'none'), more: '“gossip-cdn ls --at-risk” lists all of them.',
 };
 
-export const overview = { title: 'Overview' };
-
-export const sites = { title: 'Sites' };
-
-export const keys = {
-  title: 'Keys', lead: 'An access key works on all your nodes: in S3 clients, with curl, on the command line and on this page.',
-  open: 'This node is open, so it needs no keys.', openHint: 'For a private server, start a node with a root key and a new data folder.',
-  none: 'No keys yet.', create: 'New key', bucket: 'Bucket', everything: 'all buckets and files', rights: 'Rights',
-  presets: {
-    'read,write,delete': 'read, write and delete', read: 'read only', create: 'upload only',
-    'read,write,delete,destroy,lock': 'backups with object lock', admin: 'everything, including settings',
-  },
-  expires: 'Expires', never: 'never', periods: [[0, 'never'], [DAY, 'in 1 day'], [30 * DAY, 'in 30 days'], [365 * DAY, 'in 1 year']],
-  states: { expired: 'expired', exposed: 'ended when a node was expelled' },
-  created: (name) => `The key ${name}`, once: 'Copy the secret now. It is shown only once.', id: 'Key id', secret: 'Secret',
-  revoke: 'Revoke', revokeTitle: (name) => `Revoke ${name}?`, revokeText: 'Programs that use this key lose their access. You cannot undo this.',
-};
+/** Of the views that are loaded on demand, with their other texts. */
+export const titles = { overview: 'Overview', sites: 'Sites', keys: 'Keys', links: 'Links', space: 'Space' };
 
 export const versions = {
   title: 'Earlier versions and deleted files', none: 'This folder has no versions.',

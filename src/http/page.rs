@@ -3,7 +3,7 @@
 //!
 //! 1. File names and media types are untrusted input, so all text is escaped by [`Text`].
 //! 2. The browser runs only the scripts that are embedded in the binary ([`gossip_cdn_server::page`]). They total less
-//!    than 80 KB as they are sent. The views with graphs load up to 32 KB more.
+//!    than 80 KB as they are sent. Each folder that is loaded on demand has up to 32 KB more.
 //! 3. A client without the read right gets a page that reveals nothing about the network.
 
 use std::fmt::Display;
@@ -35,13 +35,14 @@ const SCRIPT: &str = "node.js";
 /// The files of the page.
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "api.js" "dom.js" "files/addresses.js" "files/browser.js" "files/bucket.js" "files/changes.js" "files/conflicts.js"
-    "files/drop.js" "files/file.js" "files/folder.js" "files/home.js" "files/lists.js" "files/preview.js" "files/risk.js"
-    "files/selection.js" "files/share.js" "files/spread.js" "files/thumbnail.js" "files/transfer.js" "files/uploads.js"
-    "files/versions.js" "format.js" "gallery.js" "icon.svg" "keys.js" "live.js" "network/changes.js" "network/map.js"
-    "network/disks.js"
-    "network/marks.js" "network/members.js" "network/messages.js" "network/network.js" "network/placement.js" "node.js" "notices.js"
-    "page.css" "rights.js" "signin.js" "texts.js"
-    "traffic/graph.js" "traffic/overview.js" "traffic/panel.js" "traffic/sites.js" "traffic/texts.js" "traffic/uplot.js"));
+    "files/drop.js" "files/file.js" "files/folder.js" "files/home.js" "files/lists.js" "files/preview.js" "files/progress.js"
+    "files/risk.js" "files/selection.js" "files/share.js" "files/spread.js" "files/thumbnail.js" "files/transfer.js"
+    "files/uploads.js" "files/versions.js" "format.js" "health.js" "icon.svg" "icons.js" "live.js" "manage/keys.js" "manage/links.js"
+    "manage/releases.js" "manage/settings.js" "manage/sites.js" "manage/space.js" "manage/texts.js" "network/changes.js"
+    "network/disks.js" "network/map.js" "network/marks.js" "network/members.js" "network/messages.js" "network/network.js"
+    "network/placement.js" "node.js" "notices.js" "page.css" "rights.js" "shared/folder.js" "shared/password.js" "shared/texts.js"
+    "shared/tiles.js" "shared/uploads.js" "shared/viewer.js" "signin.js" "texts.js" "traffic/graph.js" "traffic/overview.js"
+    "traffic/panel.js" "traffic/texts.js" "traffic/uplot.js"));
 
 /// The content for a client that may not read.
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this page, enable \
@@ -181,15 +182,14 @@ mod tests {
 
     /// Most bytes of the page's files as they are sent, which is compressed.
     const BUDGET: usize = 80_000;
-    /// The same for the views with graphs, and their library.
+    /// The same for each folder that is loaded on demand.
     const BUDGET_ON_DEMAND: usize = 32_000;
 
     #[test]
     fn the_page_is_small() {
-        for (is_on_demand, budget) in [(false, BUDGET), (true, BUDGET_ON_DEMAND)] {
-            let bytes: usize =
-                ASSETS.0.iter().filter(|asset| asset.is_on_demand() == is_on_demand).map(|asset| asset.gzipped().len()).sum();
-            assert!(bytes < budget, "{bytes}");
+        for folder in ASSETS.0.iter().map(|asset| asset.folder_on_demand()) {
+            let bytes: usize = ASSETS.0.iter().filter(|asset| asset.folder_on_demand() == folder).map(|asset| asset.gzipped().len()).sum();
+            assert!(bytes < if folder.is_some() { BUDGET_ON_DEMAND } else { BUDGET }, "{folder:?}: {bytes}");
         }
     }
 

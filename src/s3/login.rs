@@ -38,7 +38,7 @@ impl Call {
             // `check_login` then treats this request exactly like one with a wrong signature.
             return Err(Denial::Throttled.into());
         }
-        let (client, key) = match service.identify(signer.unwrap_or(&service.anonymous()), None, sender.address) {
+        let (client, key) = match service.identify(signer.unwrap_or(&service.anonymous()), sender.address) {
             (Client::Key(number), key) if self.header("authorization").is_none() => (Client::Links(number), key),
             other => other,
         };

@@ -45,9 +45,9 @@ macro_rules! assets {
 pub struct Assets(pub &'static [Asset]);
 
 impl Asset {
-    /// Whether a page loads it only when a view needs it.
-    pub fn is_on_demand(&self) -> bool {
-        self.name.starts_with("traffic/")
+    /// Its folder, if the console loads that only when a view needs it.
+    pub fn folder_on_demand(&self) -> Option<&'static str> {
+        ["manage/", "shared/", "traffic/"].into_iter().find(|folder| self.name.starts_with(folder))
     }
 
     fn media_type(&self) -> &'static str {

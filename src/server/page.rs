@@ -56,7 +56,8 @@ impl Page<'_> {
 
     fn document(&self, assets: Assets, nonce: &str) -> String {
         let scripts = self.script.map_or_else(String::new, |script| {
-            let others = assets.0.iter().filter(|asset| asset.name.ends_with(".js") && asset.name != script && !asset.is_on_demand());
+            let others =
+                assets.0.iter().filter(|asset| asset.name.ends_with(".js") && asset.name != script && asset.folder_on_demand().is_none());
             let early: String =
                 others.map(|asset| format!("<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/-/assets/{}\">", asset.name)).collect();
             format!("{early}<script type=\"module\" nonce=\"{nonce}\" src=\"/-/assets/{script}\"></script>")

@@ -1,6 +1,6 @@
 //! Extracts an object's metadata from the headers of its upload. These headers are stored and returned on download.
 
-use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL, Object, ObjectError, THUMBNAIL_HEADERS, is_kept_header};
+use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL_HEADER, Object, ObjectError, THUMBNAIL_HEADERS, is_kept_header};
 
 use crate::Error;
 use crate::read::thumbnails::thumbnail_of;
@@ -16,7 +16,9 @@ pub fn describe<'a>(bucket: &str, key: &str, lines: impl Iterator<Item = (&'a st
         object.headers.entry(name.to_owned()).and_modify(|joined| joined.extend([", ", value])).or_insert_with(|| value.to_owned());
     }
     if THUMBNAIL_HEADERS.iter().any(|name| object.headers.contains_key(*name)) && thumbnail_of(&object).is_none() {
-        let why = format!("A thumbnail must be a JPEG, PNG or WebP picture of at most {MAX_THUMBNAIL} bytes, in base64.");
+        let why = format!(
+            "A thumbnail must be a JPEG, PNG or WebP picture in base64, with at most {MAX_THUMBNAIL_HEADER} characters in each header."
+        );
         return Err(Error::Invalid("bad-thumbnail", why));
     }
     object.validate().map(|()| object).map_err(Error::Object)

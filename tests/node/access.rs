@@ -20,6 +20,7 @@ mod relays;
 mod root_key;
 mod sessions;
 pub(crate) mod shared_links;
+mod stored_links;
 mod strangers;
 pub(crate) mod theft;
 pub(crate) mod tls;

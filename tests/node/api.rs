@@ -1,5 +1,6 @@
 //! Tests a node's HTTP API: uploads, downloads, listings, buckets and websites.
 
+mod albums;
 mod bad_input;
 mod conditional;
 mod curl;

@@ -2,6 +2,7 @@
 
 import { h, keepFocus, options, show, when } from '../dom.js';
 import { isPicture, size } from '../format.js';
+import { iconOf } from '../icons.js';
 import { calmly, follow, inTurn } from '../live.js';
 import { notice, problem } from '../notices.js';
 import { files as texts, general } from '../texts.js';
@@ -17,7 +18,7 @@ const STEP = 50;
 export let shownFiles = [];
 
 /** Appends the browser to `place`, and returns its `reload` and `stop`. `empty` is shown if the list has no entries. */
-export function browser(place, list, { title, empty }) {
+export function browser(place, list, { title = null, empty }) {
   const body = h('div', null, h('div', { className: 'waiting', 'aria-hidden': 'true' }, [1, 2, 3].map(() => h('i'))));
   const below = h('div', { className: 'row below', role: 'status' });
   const more = h('button', { type: 'button', className: 'quiet', onclick: () => ask(count + STEP) }, general.more);
@@ -27,10 +28,10 @@ export function browser(place, list, { title, empty }) {
   const layout = h('select', { onchange: () => { isLayoutChosen = true; draw(); } }, options(Object.entries(texts.layouts)));
   const selected = selection(() => draw(), () => reload());
   const pictures = new Map();
-  let [shown, count, isLayoutChosen, isOutdated, isAsked] = [{ entries: [] }, STEP, false, false, false];
+  let [shown, count, isLayoutChosen, isOutdated, isAsked] = [{ entries: [], more: false, searched: 0 }, STEP, false, false, false];
   place.append(h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', { className: title ? null : 'unseen' }, title ?? texts.contents), fresh),
     h('form', { className: 'row filter', role: 'search', onsubmit: (event) => event.preventDefault() },
-      h('label', { className: 'grow' }, texts.search, search), h('label', null, texts.sort, order), h('label', null, texts.layout, layout)),
+      [[texts.search, search], [texts.sort, order], [texts.layout, layout]].map(([text, field]) => h('label', null, h('span', { className: 'unseen' }, text), field))),
     selected.bar, body, below));
 
   const load = inTurn(async () => {
@@ -80,8 +81,8 @@ function table(entries, selected) {
   // An object's own ACL is not in the list, so its link always gets a token.
   const download = (entry) => anchor(entry.folder ? { id: entry.id } : entry, { className: null, href: `/blobs/${entry.id}?download`, 'aria-label': `${texts.download} ${entry.name}`, download: '' }, texts.download);
   const row = (entry) => h('tr', { 'data-id': entry.id ?? entry.key },
-    h('th', { scope: 'row' }, selected.box(entry), h('a', { href: linkOf(entry), className: 'name' }, entry.name), entry.conflict ? h('span', { className: 'chip warn' }, texts.conflict) : null),
-    h('td', { className: 'number' }, entry.isFolder ? texts.folder : size(entry.size)),
+    h('th', { scope: 'row' }, selected.box(entry), iconOf(entry), h('a', { href: linkOf(entry), className: 'name' }, entry.name), entry.conflict ? h('span', { className: 'chip warn' }, texts.conflict) : null),
+    h('td', { className: 'number' }, entry.isFolder ? null : size(entry.size)),
     hasCopies ? h('td', { className: entry.copies === 0 ? 'number wide dead strong' : 'number wide' }, entry.copies?.toString()) : null,
     h('td', { className: 'number' }, entry.isFolder ? null : when(entry.created)),
     h('td', { className: 'act' }, entry.isFolder ? null : download(entry)));
@@ -104,7 +105,7 @@ function grid(entries, selected, pictures) {
 }
 
 function thumbnail(entry) {
-  const blank = h('span', { className: 'blank', 'aria-hidden': 'true' }, entry.isFolder ? texts.folder : entry.name.match(/\.([^.]{1,5})$/)?.[1]);
+  const blank = h('span', { className: 'blank', 'aria-hidden': 'true' }, iconOf(entry), !entry.isFolder && entry.name.match(/\.([^.]{1,5})$/)?.[1]);
   if (entry.isFolder || !isPicture(entry.name)) return blank;
   const picture = h('img', { alt: '', loading: 'lazy', decoding: 'async', onerror: () => picture.remove() });
   // One shared link serves all pictures of a folder. Other bytes get another address, or the browser would show the picture that it has.

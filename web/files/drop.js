@@ -3,7 +3,9 @@
 // A target is `{bucket, prefix}` for a folder, or `{}` for files outside buckets. In a view without a target, nothing
 // is uploaded: a file that was meant for a private folder must not end up anywhere else.
 
+import { isLocked } from '../api.js';
 import { h, show, toast } from '../dom.js';
+import { icon } from '../icons.js';
 import { failed } from '../notices.js';
 import { files as texts } from '../texts.js';
 import { take } from './uploads.js';
@@ -31,7 +33,9 @@ export function picker(text, to, isFolder = false) {
     takeVisible([...input.files].map((file) => ({ file, path: file.webkitRelativePath || file.name })), to);
     input.value = '';
   });
-  return h('span', { className: 'picker' }, input, h('label', { className: isFolder ? 'button' : 'button primary', htmlFor: input.id }, text));
+  // At a locked node, files usually belong in a bucket.
+  const isMain = !isFolder && (to.bucket || !isLocked);
+  return h('span', { className: 'picker' }, input, h('label', { className: isMain ? 'button primary' : 'button', htmlFor: input.id }, !isFolder && icon('upload'), text));
 }
 
 /** The files below a dropped entry. A reader returns a folder's entries in batches. */

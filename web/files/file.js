@@ -66,7 +66,7 @@ export function fileView(place, id) {
       try {
         await erase(blob);
         toast(texts.removed(name));
-        location.hash = back.lastChild.hash;
+        location.hash = back.lastElementChild.getAttribute('href');
       } catch (error) { deleting = false; failed(error); }
     });
     const other = h('input', { type: 'file', id: 'other', className: 'unseen' });

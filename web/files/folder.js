@@ -65,6 +65,7 @@ function actions(target, hasIndex, done) {
   const isPhone = matchMedia('(max-width: 44rem)').matches;
   return [...isPhone ? [] : adding, shareButton(page, 'quiet'), menu(general.menu, isPhone ? adding : null,
     anchor(page, { href, target: '_blank', rel: 'noopener' }, files.open), anchor(listing, { href: `${href}?zip` }, texts.zip), connectButton(bucket.name),
+    h('a', { className: 'button', href: `#/space/${bucket.name}/${escaped(prefix)}` }, texts.space),
     may('admin', bucket.name) ? settings(bucket, done) : null)];
 }
 

@@ -1,8 +1,9 @@
 // The top of the files: the buckets, and the files outside buckets.
 
-import { ask, credentials, readOrStale } from '../api.js';
+import { ask, credentials, isLocked, readOrStale } from '../api.js';
 import { h, keepFocus, show } from '../dom.js';
 import { isOfKey, size, tame } from '../format.js';
+import { icon } from '../icons.js';
 import { calmly, follow, inTurn } from '../live.js';
 import { asked, notice, problem } from '../notices.js';
 import { may, places } from '../rights.js';
@@ -17,7 +18,7 @@ import { section as uploads } from './uploads.js';
 const PAGE = 50;
 
 export function homeView(place) {
-  const create = h('button', { type: 'button', className: 'quiet', onclick: newBucket }, texts.create);
+  const create = h('button', { type: 'button', className: !isLocked && 'quiet', onclick: newBucket }, texts.create);
   const upload = may('create') ? picker(files.upload, {}) : null;
   place.append(h('div', { className: 'title' }, h('h1', null, files.title), h('div', { className: 'row' }, upload, may('create') ? create : null)), uploads);
   const stops = [bucketList(place), dropInto(may('create') ? {} : null)];
@@ -30,12 +31,12 @@ function bucketList(place) {
   const body = h('div', null, h('p', { className: 'soft' }, general.loading));
   const more = h('button', { type: 'button', className: 'quiet', onclick: () => { wanted += 1; load(); } }, general.more);
   let wanted = 1;
-  place.append(h('section', { className: 'card' }, h('h2', null, texts.title), body));
+  place.append(h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', null, texts.title), h('a', { href: '#/space' }, texts.space)), body));
   const load = inTurn(async () => {
     try {
       const pages = [];
       for (let after = ''; after !== null && pages.length < wanted; after = pages.at(-1).next) {
-        pages.push(await readOrStale(`/-/buckets?${new URLSearchParams({ after, limit: PAGE })}`));
+        pages.push(await readOrStale(`/-/buckets?${new URLSearchParams({ after, limit: String(PAGE) })}`));
       }
       const buckets = pages.flatMap((page) => page.buckets);
       const none = h('p', { className: 'soft' }, may('read') || may('create') ? texts.none : texts.noneOfKey);
@@ -51,7 +52,7 @@ function bucketList(place) {
 function table(buckets) {
   const start = (name) => (!may('read', name) && entrances(name).length === 1 ? entrances(name)[0] : '');
   const row = (bucket) => h('tr', { 'data-id': bucket.name },
-    h('th', { scope: 'row' }, h('a', { href: folderLink(bucket.name, start(bucket.name)), className: 'name' }, bucket.name),
+    h('th', { scope: 'row' }, icon('bucket'), h('a', { href: folderLink(bucket.name, start(bucket.name)), className: 'name' }, bucket.name),
       bucket.site_names.map((name) => h('span', { className: 'chip' }, tame(name)))),
     h('td', { className: 'number' }, bucket.usage && files.counted(bucket.usage.objects)),
     h('td', { className: 'number' }, bucket.usage && size(bucket.usage.bytes)),

@@ -37,7 +37,7 @@ export function looseFiles() {
     const entries = [];
     let after;
     do {
-      const query = { limit: Math.min(PAGE, count - entries.length), copies: true, order: text ? 'name' : order, ...text && { name: text }, ...after && { after } };
+      const query = { limit: String(Math.min(PAGE, count - entries.length)), copies: 'true', order: text ? 'name' : order, ...text && { name: text }, ...after && { after } };
       const page = await read(`/blobs?${new URLSearchParams(query)}`);
       entries.push(...page.blobs.map(entry));
       after = page.next;

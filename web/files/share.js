@@ -1,13 +1,13 @@
-// Shared links: signed URLs that open a private file or folder without a key. Users send them to others, and the page
-// uses them for images and downloads, which cannot send a header.
+// Shared links: URLs that open a private file or folder without a key. Users send stored links to others. The page uses
+// signed ones for images and downloads, which cannot send a header.
 //
 // A target is a file, `{id, url, public}`, or a folder, `{bucket, key, url, public}`. With `until`, its `url` is a shared link.
 
-import { ask, read } from '../api.js';
-import { announce, closeButton, copyButton, dialog, h, options, show } from '../dom.js';
+import { ask, read, sendJson } from '../api.js';
+import { announce, closeButton, copyButton, dialog, h, labelled, options, show } from '../dom.js';
 import { called, date } from '../format.js';
-import { asked, failed, why } from '../notices.js';
-import { isPrivate } from '../rights.js';
+import { failed, why } from '../notices.js';
+import { isPrivate, may } from '../rights.js';
 import { files, share as texts } from '../texts.js';
 import { fileLink, folderLink } from './addresses.js';
 
@@ -15,8 +15,7 @@ const WEEK = 7 * 24 * 3600;
 /** For how long the page's own links are valid, in seconds. They are reused for half of that time, which leaves enough for a long video. */
 const VISIT = 8 * 3600;
 
-const queryOf = (target) => new URLSearchParams(target.id ? { blob: target.id } : { bucket: target.bucket, key: target.key }).toString();
-const share = (target, seconds) => read(`/shares?${queryOf(target)}&seconds=${seconds}`, { method: 'POST' });
+const placeOf = (target) => (target.id ? { blob: target.id } : { bucket: target.bucket, key: target.key });
 const tokenIn = (url) => new URL(url).searchParams.get('share');
 
 /** The tokens of the page's own links, by target. */
@@ -31,9 +30,9 @@ export const forgetLinks = () => tokens.clear();
  */
 export async function opening(target, path) {
   if (!isPrivate(target)) return path;
-  const name = queryOf(target);
+  const name = new URLSearchParams(placeOf(target)).toString();
   if (!(tokens.get(name)?.renew > Date.now())) {
-    const token = share(target, VISIT).then(({ url }) => tokenIn(url));
+    const token = read(`/shares?${name}&seconds=${VISIT}`, { method: 'POST' }).then(({ url }) => tokenIn(url));
     token.catch(() => tokens.delete(name));
     tokens.set(name, { token, renew: Date.now() + (VISIT / 2) * 1000 });
   }
@@ -47,7 +46,7 @@ export function anchor(target, properties, text) {
     if (event.button > 1) return;
     event.preventDefault();
     const frame = event.button === 1 || event.ctrlKey || event.metaKey ? '_blank' : link.target;
-    opening(target, properties.href).then((href) => Object.assign(link.cloneNode(), { href, target: frame }).click(), failed);
+    opening(target, properties.href).then((href) => h('a', { ...properties, href, target: frame }).click(), failed);
   };
   if (isPrivate(target)) for (const kind of ['click', 'auxclick']) link.addEventListener(kind, follow);
   return link;
@@ -59,11 +58,12 @@ export const shareButton = (target, className, onRevoked) => h('button', { type:
 /** The list of a folder does not say whether an object has an ACL of its own. */
 const withAccess = async (target) => (target.folder ? { ...target, public: (await read(`/blobs/${target.id}/versions`)).public } : target);
 
-const revoke = (url) => ask(`/shares/${encodeURIComponent(tokenIn(url))}`, { method: 'DELETE' }).then(() => announce(texts.revoked));
+export const revoke = (url) => ask(`/shares/${encodeURIComponent(tokenIn(url))}`, { method: 'DELETE' }).then(() => announce(texts.revoked));
 
 function offer(target, onRevoked) {
   const body = h('div', { className: 'fields' });
-  const refuse = (error) => body.append(h('p', { className: 'warning', role: 'alert' }, why(error)));
+  const refusal = h('p', { className: 'warning', role: 'alert' });
+  const refuse = (error) => { show(refusal, why(error)); body.append(refusal); };
 
   function showLink(url, text, ...buttons) {
     const copy = copyButton(url, files.copyLink, '');
@@ -73,25 +73,32 @@ function offer(target, onRevoked) {
     copy.focus();
   }
 
-  function showShared({ url, until }) {
+  function showShared({ url, until }, request = {}) {
     const revoked = () => {
       show(body, h('p', null, texts.revoked), h('div', { className: 'row end' }, closeButton()));
       body.querySelector('button').focus();
       if (url === target.url) onRevoked?.();
     };
-    showLink(url, [(target.id ? texts.fileUntil : texts.folderUntil)(date(until)), target.hasPublicFiles && ` ${texts.publicFiles}`],
+    const opens = target.id ? texts.fileUntil : request.read === false ? texts.uploadUntil : texts.folderUntil;
+    const more = [request.read && request.quota && texts.mayAdd, request.password && texts.needsPassword, target.hasPublicFiles && texts.publicFiles];
+    showLink(url, [opens(date(until)), ...more].filter(Boolean).join(' '),
       h('button', { type: 'button', className: 'danger', onclick: () => revoke(url).then(revoked, refuse) }, texts.revoke));
   }
 
   function showChoices() {
-    const period = h('select', null, options(texts.periods));
-    const who = h('select', { onchange: () => { period.disabled = who.value === 'keys'; } }, options(Object.entries(texts.audiences)));
+    const { fields, request } = linkForm(target);
+    const who = h('select', { onchange: () => { fields.hidden = who.value === 'keys'; } }, options(Object.entries(texts.audiences)));
     const page = `${location.origin}/${target.id ? fileLink(target.id) : folderLink(target.bucket, target.key)}`;
-    const create = () => (who.value === 'keys' ? showLink(page, texts.withKey) : share(target, period.value).then(showShared, refuse));
-    period.value = WEEK;
-    show(body, h('label', null, texts.who, who), h('label', null, texts.period, period),
-      h('div', { className: 'row end' }, h('button', { type: 'button', className: 'quiet bare', onclick: revokeEarlier }, texts.revokeEarlier),
-        closeButton(), h('button', { type: 'button', onclick: create }, texts.create)));
+    const create = h('button', null, texts.create);
+    async function onsubmit(event) {
+      event.preventDefault();
+      if (fields.hidden) { showLink(page, texts.withKey); return; }
+      const asked = request();
+      create.disabled = true;
+      await sendJson('POST', '/-/links', asked).then((link) => showShared(link, asked), refuse);
+      create.disabled = false;
+    }
+    show(body, h('form', { className: 'fields', onsubmit }, labelled(texts.who, who), fields, h('div', { className: 'row end' }, closeButton(), create)));
     who.focus();
   }
 
@@ -108,9 +115,19 @@ function qrCode(target, url) {
   return h('img', { className: 'qr', src, alt: texts.qrOf(called(target)), width: 224, height: 224, onerror: (event) => event.target.remove() });
 }
 
-/** Nodes keep no list of links, so the user pastes the one to revoke. */
-function revokeEarlier() {
-  const link = h('input', { type: 'url', required: true, pattern: '.*[?&]share=.+' });
-  asked(texts.revokeEarlier, [h('label', null, texts.paste, link)], texts.revoke,
-    () => revoke(link.value).then(() => () => dialog(texts.revoked, h('div', { className: 'row end' }, closeButton()))));
+/** The fields of a new link, and a function that gives the request for it. */
+function linkForm(target) {
+  const period = Object.assign(h('select', null, options(texts.periods)), { value: String(WEEK) });
+  const gibibytes = h('input', { type: 'number', min: 0.001, step: 'any', value: 10 });
+  const quota = Object.assign(labelled(texts.quota, gibibytes), { hidden: true });
+  const rights = h('select', { name: 'rights', onchange: () => { quota.hidden = rights.value === 'read'; } }, options(Object.entries(texts.presets)));
+  const [password, name] = [h('input', { type: 'password', autocomplete: 'new-password' }), h('input', { maxLength: 64 })];
+  const takesUploads = !target.id && !target.hasPublicFiles && may('create', target.bucket, target.key);
+  return {
+    fields: h('div', { className: 'fields' }, takesUploads && [labelled(texts.rights, rights), quota], labelled(texts.period, period), labelled(texts.password, password), labelled(texts.name, name)),
+    request: () => ({
+      ...placeOf(target), seconds: Number(period.value), name: name.value.trim(), password: password.value || undefined,
+      read: rights.value !== 'upload', quota: quota.hidden ? undefined : Math.round(Number(gibibytes.value) * 2 ** 30),
+    }),
+  };
 }

@@ -2,15 +2,16 @@
 
 import { isPicture } from '../format.js';
 
-/** The most bytes that a node accepts. */
-const MAX_BYTES = 5700;
+/** The headers that carry a thumbnail in base64, and the most characters in each. */
+const HEADERS = ['', '-2', '-3'].map((end) => `x-amz-meta-gossip-cdn-thumbnail${end}`);
+const MAX_HEADER = 7600;
 /** The largest picture that is decoded, in bytes. */
 const MAX_PICTURE = 64 << 20;
 /** The sides in pixels and the qualities that are tried in turn. */
-const ATTEMPTS = [[240, 0.6], [240, 0.35], [180, 0.35], [128, 0.3], [80, 0.3]];
+const ATTEMPTS = [[400, 0.65], [400, 0.4], [360, 0.3], [280, 0.3], [140, 0.3]];
 
-/** The header with a square thumbnail of a file; none if the browser cannot show the file. */
-export async function thumbnailHeader(file) {
+/** The headers with a square thumbnail of a file; none if the browser cannot show the file. */
+export async function thumbnailHeaders(file) {
   if (!isPicture(file.name) || file.size > MAX_PICTURE) return {};
   const picture = await createImageBitmap(file).catch(() => null);
   if (!picture) return {};
@@ -24,7 +25,8 @@ export async function thumbnailHeader(file) {
       // A browser that cannot encode WebP returns a PNG instead.
       const webp = canvas.toDataURL('image/webp', quality);
       const [, base64] = (webp.startsWith('data:image/webp') ? webp : canvas.toDataURL('image/jpeg', quality)).split(',');
-      if (base64.length * 0.75 <= MAX_BYTES) return { 'x-amz-meta-gossip-cdn-thumbnail': base64 };
+      const parts = HEADERS.map((name, at) => [name, base64.slice(at * MAX_HEADER, (at + 1) * MAX_HEADER)]);
+      if (base64.length <= HEADERS.length * MAX_HEADER) return Object.fromEntries(parts.filter(([, part]) => part));
     }
     return {};
   } finally { picture.close(); }

@@ -9,7 +9,7 @@ import { escaped } from '../format.js';
 import { may } from '../rights.js';
 import { uploads as texts } from '../texts.js';
 import { objectAt, s3, sameAccess, unchanged, unlessExisting } from './changes.js';
-import { thumbnailHeader } from './thumbnail.js';
+import { thumbnailHeaders } from './thumbnail.js';
 
 /** The size of a part, unless the file would then have more than the 10,000 parts that S3 allows. */
 const PART = 16 << 20;
@@ -23,7 +23,13 @@ const randomHex = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), (
 export class Transfer {
   /** `to` is a target of `drop.js`, or `{old}` to replace that blob. `progress` gets the bytes sent, or null while the node is away. */
   constructor(file, path, to, progress) {
-    Object.assign(this, { file, to, progress, key: to.bucket && to.prefix + path, replaces: false, uploadId: null, tags: [] });
+    this.file = file;
+    this.to = to;
+    this.progress = progress;
+    this.key = to.bucket && to.prefix + path;
+    this.replaces = false;
+    this.uploadId = null;
+    this.tags = [];
   }
 
   /** Resolves to the node's description of a blob outside buckets. After an error, another call resumes. */
@@ -32,7 +38,7 @@ export class Transfer {
     const { bucket, old } = this.to;
     // These requests also check the key, so that a large file is not sent in vain.
     const access = sameAccess(await this.persist(() => (old ? unchanged(old) : this.predecessor())));
-    const metadata = bucket || old?.bucket ? { ...await thumbnailHeader(this.file), ...access } : {};
+    const metadata = bucket || old?.bucket ? { ...await thumbnailHeaders(this.file), ...access } : {};
     const condition = bucket && !this.replaces ? unlessExisting(bucket) : {};
     if (bucket && this.file.size > PART) return this.sendParts(metadata, condition);
     // Only the S3 API sets an ACL, and its answer has no body.

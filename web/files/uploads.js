@@ -1,19 +1,18 @@
 // The upload queue, with its progress and its results. Uploads continue when the user switches to another view.
 
-import { announce, copyButton, h, show } from '../dom.js';
+import { action, announce, copyButton, h, show } from '../dom.js';
 import { called, date, size, tame } from '../format.js';
 import { why } from '../notices.js';
 import { isPrivate, may } from '../rights.js';
 import { files, general, share, uploads as texts } from '../texts.js';
 import { fileLink } from './addresses.js';
+import { progressBar } from './progress.js';
 import { shareButton } from './share.js';
 import { holders, spreadMeter } from './spread.js';
 import { Transfer } from './transfer.js';
 
 /** Uploads at the same time: a browser opens six connections to a node, and the page needs some of them. */
 const TOGETHER = 3;
-/** Over how long the speed is measured, in milliseconds. */
-const WINDOW = 4000;
 /** More results than this take a line each. */
 const CARDS = 4;
 
@@ -22,19 +21,23 @@ const running = new Set();
 const stopped = new Set();
 const meters = new Set();
 let finished = 0;
+/** The bytes that have ended since the queue was last empty, and those that wait. */
+let [endedBytes, waitingBytes] = [0, 0];
 let done = () => {};
 
-const button = (text, onclick, label) => h('button', { type: 'button', className: 'quiet small', 'aria-label': label, onclick }, text);
+const button = (text, onclick, label) => action(text, onclick, 'quiet small', label);
 const list = h('ul', { className: 'uploads' });
 const links = () => [...list.querySelectorAll('.link')].map((link) => link.textContent);
 const summary = h('span', { className: 'soft summary' });
 const copyAll = copyButton(() => links().join('\n'), texts.copyAll, 'quiet small');
-const cancelAll = button(texts.cancelAll, () => { waiting.length = 0; for (const each of running) each.cancel(); });
-const replaceAll = button(texts.replaceAll, () => { for (const each of [...stopped]) if (each.exists) each.again(); });
+const cancelAll = button(texts.cancelAll, () => { [waiting.length, waitingBytes] = [0, 0]; for (const each of running) each.cancel(); });
+const replaceAll = button(texts.replaceAll, () => { for (const each of [...stopped]) if (each.mayReplace) each.again(); });
 const close = button(general.close, () => forgetUploads());
+const total = progressBar(texts.total);
+const overall = h('div', { className: 'total' }, total.bar, total.note);
 /** The section with all uploads of this page; hidden while there are none. */
 export const section = h('section', { className: 'card', hidden: true },
-  h('div', { className: 'row between' }, h('h2', null, texts.title), h('span', { className: 'row below' }, summary, copyAll, replaceAll, cancelAll, close)), list);
+  h('div', { className: 'row between' }, h('h2', null, texts.title), h('span', { className: 'row below' }, summary, copyAll, replaceAll, cancelAll, close)), overall, list);
 
 /** Starts what may start, and updates the section. */
 function advance() {
@@ -43,8 +46,16 @@ function advance() {
   section.hidden = finished + list.childElementCount === 0;
   show(summary, texts.summary(finished, left, stopped.size));
   [copyAll.hidden, cancelAll.hidden, close.hidden] = [links().length < 2, left < 2, left > 0];
-  replaceAll.hidden = [...stopped].filter((each) => each.exists).length < 2;
+  replaceAll.hidden = [...stopped].filter((each) => each.mayReplace).length < 2;
   list.classList.toggle('many', links().length > CARDS);
+  if (left === 0) endedBytes = 0;
+  overall.hidden = left + Number(endedBytes > 0) < 2;
+  showTotal();
+}
+
+function showTotal() {
+  const sum = (bytesOf) => [...running].reduce((bytes, each) => bytes + bytesOf(each), endedBytes);
+  total.update(sum((each) => each.sent), sum((each) => each.file.size) + waitingBytes);
 }
 
 addEventListener('beforeunload', (event) => { if (running.size > 0) event.preventDefault(); });
@@ -59,7 +70,7 @@ export function askAgain(id) {
 
 /** Cancels all uploads and removes their results. */
 export function forgetUploads() {
-  [waiting.length, finished] = [0, 0];
+  [waiting.length, waitingBytes, finished] = [0, 0, 0];
   for (const each of [...running, ...stopped]) { each.cancel(); each.dismiss(); }
   for (const meter of meters) meter.stop();
   meters.clear();
@@ -69,25 +80,36 @@ export function forgetUploads() {
 
 /** Uploads `{file, path}`s to a target of a `Transfer`. */
 export function take(found, to) {
-  for (const { file, path } of found) waiting.push(new Upload(file, path, to));
+  for (const { file, path } of found) new Upload(file, path, to).enqueue();
   advance();
 }
 
 class Upload {
   constructor(file, path, to) {
-    Object.assign(this, { file, to, name: tame(to.old?.file_name || to.old?.key || path || 'file') });
+    this.file = file;
+    this.path = path;
+    this.to = to;
+    this.name = tame(to.old?.file_name || to.old?.key || path || 'file');
+    this.item = h('li');
     this.transfer = new Transfer(file, path, to, (sent) => this.progress(sent));
+  }
+
+  enqueue() {
+    waiting.push(this);
+    waitingBytes += this.file.size;
   }
 
   start() {
     running.add(this);
+    waitingBytes -= this.file.size;
     this.control = new AbortController();
-    this.samples = [];
-    this.bar = h('progress', { max: Math.max(1, this.file.size), value: 0, 'aria-label': texts.progress(this.name) });
-    this.note = h('span', { className: 'soft note' }, texts.starting(this.file.size));
-    this.item ??= list.insertBefore(h('li'), list.firstChild);
-    this.draw('upload', button(general.cancel, () => this.cancel(), texts.cancelOne(this.name)), this.bar);
-    this.transfer.run(this.control.signal).then((blob) => this.finish(blob), (error) => this.fail(error)).finally(() => { running.delete(this); advance(); });
+    this.meter = progressBar(texts.progress(this.name));
+    this.note = this.meter.note;
+    this.progress(0);
+    if (!list.contains(this.item)) list.prepend(this.item);
+    this.draw('upload', button(general.cancel, () => this.cancel(), texts.cancelOne(this.name)), this.meter.bar);
+    const ended = () => { running.delete(this); endedBytes += this.sent; advance(); };
+    this.transfer.run(this.control.signal).then((blob) => this.finish(blob), (error) => this.fail(error)).finally(ended);
   }
 
   draw(className, ...parts) {
@@ -96,14 +118,10 @@ class Upload {
   }
 
   progress(sent) {
-    if (sent === null) { this.samples = []; show(this.note, texts.paused); return; }
-    const now = performance.now();
-    this.samples.push([now, sent]);
-    while (this.samples.length > 2 && now - this.samples[0][0] > WINDOW) this.samples.shift();
-    const [then, before] = this.samples[0];
-    const speed = (sent - before) / Math.max(0.05, (now - then) / 1000);
-    this.bar.value = sent;
-    show(this.note, sent >= this.file.size ? texts.finishing : texts.sending(sent, this.file.size, speed, speed > 0 ? (this.file.size - sent) / speed : 0));
+    if (sent === null) { show(this.note, texts.paused); return; }
+    this.sent = sent;
+    this.meter.update(sent, this.file.size);
+    showTotal();
   }
 
   cancel() { this.control.abort(); }
@@ -114,10 +132,12 @@ class Upload {
     if (!list.contains(this.item)) return;
     stopped.add(this);
     this.exists = Boolean(this.to.bucket) && error.status === 412;
+    this.mayReplace = this.exists && may('put', this.to.bucket.name, this.to.prefix + this.path);
     show(this.note, isCancelled ? texts.cancelled : this.exists ? texts.exists : texts.failed(why(error)));
     announce(`${this.name}: ${this.note.textContent}`);
     const again = this.exists ? texts.replace : general.retry;
-    this.draw(isCancelled ? 'upload' : 'upload bad', button(again, () => this.again(), `${again}: ${this.name}`),
+    this.draw(isCancelled ? 'upload' : 'upload bad', this.exists && button(texts.keepBoth, () => this.keepBoth(), `${texts.keepBoth}: ${this.name}`),
+      (this.mayReplace || !this.exists) && button(again, () => this.again(), `${again}: ${this.name}`),
       button(texts.dismiss, () => { this.dismiss(); advance(); }, texts.dismissOne(this.name)));
   }
 
@@ -127,8 +147,15 @@ class Upload {
     stopped.delete(this);
     show(this.note, texts.waiting);
     this.draw('upload');
-    waiting.push(this);
+    this.enqueue();
     advance();
+  }
+
+  /** Uploads the file under the next name: `a.jpg` becomes `a (2).jpg`, and that `a (3).jpg`. */
+  keepBoth() {
+    const [, stem, number = '1', extension = ''] = this.path.match(/^(.*?[^/])(?: \((\d+)\))?(\.[^./]+)?$/s);
+    this.dismiss();
+    take([{ file: this.file, path: `${stem} (${Number(number) + 1})${extension}` }], this.to);
   }
 
   dismiss() {

@@ -36,7 +36,7 @@ function introduce(done) {
 export function memberButtons(member, self, done) {
   if (!mayChangeNodes()) return null;
   const button = (text, action) => h('button', {
-    type: 'button', className: 'quiet small', 'aria-label': `${text} ${host(member.address)}`, onclick: () => action(member).then(done, failed),
+    type: 'button', className: action === expel ? 'danger small apart' : 'quiet small', 'aria-label': `${text} ${host(member.address)}`, onclick: () => action(member).then(done, failed),
   }, text);
   const isGone = member.state === 'dead' || member.state === 'left';
   const mayExpel = !member.self && self.has_owner_key && member.owner === self.owner;

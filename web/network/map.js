@@ -55,10 +55,11 @@ export class NetworkMap {
   /** Draws these members: `{id, address, state, self}`. */
   draw(members) {
     const shown = [...members].sort((a, b) => (a.id < b.id ? -1 : 1));
-    const drawn = shown.map((member) => `${member.id} ${member.state} ${member.address} ${member.self ?? ''}`).join();
+    const drawn = shown.map((member) => `${member.id} ${member.state} ${member.address} ${member.name} ${member.self ?? ''}`).join();
     if (drawn === this.drawn) return;
     this.drawn = drawn;
     this.picture.setAttribute('aria-label', texts.drawing(shown.length));
+    this.names = shown.map((member) => member.name).filter(Boolean);
     const few = shown.length <= LABELS;
     this.glow = GLOW[few ? 0 : 1];
     this.places = places(shown.map((member) => member.id), few ? [NARROW ? 58 : 90, 56] : [20, 20]);
@@ -70,7 +71,8 @@ export class NetworkMap {
 
   node(member, scale, named) {
     const [x, y] = this.places.get(member.id);
-    const name = host(member.address);
+    // Nodes on one machine have the same name by default.
+    const name = this.names.filter((other) => other === member.name).length === 1 ? member.name : host(member.address);
     const below = y >= HEIGHT / 2;
     const group = svg('g', { class: `node ${member.state}${member.self ? ' self' : ''}${named ? ' named' : ''}`, transform: `translate(${x.toFixed(1)} ${y.toFixed(1)})` },
       svg('circle', { class: 'room', r: 15 * scale }),

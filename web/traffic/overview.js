@@ -7,14 +7,14 @@ import { section as uploads } from '../files/uploads.js';
 import { count, size } from '../format.js';
 import { problem } from '../notices.js';
 import { may } from '../rights.js';
-import { files, general, overview as titles } from '../texts.js';
+import { files, general, titles } from '../texts.js';
 import { regularly, trafficPanel } from './panel.js';
 import { overview as texts } from './texts.js';
 
 export function overviewView(place) {
   const state = h('div', { className: 'overview', 'data-id': 'state' }, h('p', { className: 'soft' }, general.loading));
   const traffic = trafficPanel();
-  place.append(h('div', { className: 'title' }, h('h1', null, titles.title), may('create') && picker(files.upload, {})), uploads, state, traffic.element);
+  place.append(h('div', { className: 'title' }, h('h1', null, titles.overview), may('create') && picker(files.upload, {})), uploads, state, traffic.element);
   const reader = regularly(async () => {
     try {
       const [network, health, placement] = await Promise.all(['/network', '/-/health', '/-/placement'].map((path) => read(path)));
@@ -39,6 +39,6 @@ function copies({ files: counts }) {
 }
 
 const space = ({ storage }, { usable_space: usable, space: own, kept_bytes: kept }) => [
-  [texts.stored, storage ? size(storage.bytes) : '–', usable && texts.usable(size(usable))],
+  [h('a', { href: '#/space' }, texts.stored), storage ? size(storage.bytes) : '–', usable && texts.usable(size(usable))],
   [texts.free, size(Math.max(0, own - kept))],
 ];

@@ -120,7 +120,7 @@ function subjectLink(entry) {
   return name ? [h('a', { href: `#/${kind === 'site' ? 'sites' : 'traffic'}/${name}` }, name), h('span', { className: 'chip' }, kind)] : texts.blobs;
 }
 
-function list(title, entries, whole, label = ({ name }) => tame(name)) {
+function list(title, entries, whole, label = (entry) => tame(entry.name)) {
   const row = (entry) => h('tr', { 'data-id': entry.name }, h('th', { scope: 'row' }, label(entry)),
     h('td', { className: 'number' }, count(entry.requests), entry.uncertainty > 0 && '+'), h('td', { className: 'number soft' }, percent(entry.requests, whole)));
   return whole && entries.length ? card(title, h('table', { className: 'ranks' }, h('tbody', null, entries.slice(0, MAX_ROWS).map(row)))) : null;

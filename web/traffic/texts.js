@@ -1,16 +1,6 @@
-// The texts of the overview and of the sites.
+// The texts of the overview and of the traffic.
 
 import { plural } from '../texts.js';
-
-export const sites = {
-  none: 'No sites yet.',
-  first: [['Publish a site', 'gossip-cdn publish dist/ blog --domain www.example.org'], ['Cache a server', 'gossip-cdn site create shop --domain shop.example.org --origin https://origin.example.org']],
-  serves: 'Serves the bucket', caches: (origin) => `Caches ${origin}`,
-  unknown: 'No host name leads to a site of this name.', releases: 'Releases', cache: 'Cache', host: 'Host name', files: 'The files of this bucket',
-  release: (number, original) => `Release ${number}${original ? `, a rollback to ${original}` : ''}`, live: 'live', rollBack: 'Roll back',
-  path: 'Path or URL', below: 'Include everything with this prefix', purge: 'Purge',
-  purged: (confirmed, others) => `Purged at ${confirmed} of ${plural(confirmed + others.length, 'node', 'nodes')}.${others.length ? ` Not confirmed by ${others.join(', ')}.` : ''}`,
-};
 
 export const overview = {
   nodes: 'Nodes', ready: (all) => `of ${all} ready`, files: 'Files', safe: 'with their copies', atRisk: 'lack copies',

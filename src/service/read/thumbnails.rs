@@ -9,7 +9,7 @@ use std::io::Cursor;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use exif::{In, Tag};
-use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL, Object, THUMBNAIL_HEADERS};
+use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL_HEADER, Object, THUMBNAIL_HEADERS};
 use gossip_cdn_schema::headers::{SMALL_PICTURE, essence};
 
 use super::Found;
@@ -50,8 +50,8 @@ impl Service {
 
 /// The thumbnail that came with an object's upload, if it is valid.
 pub(crate) fn thumbnail_of(object: &Object) -> Option<Thumbnail> {
-    let text = String::from_iter(THUMBNAIL_HEADERS.iter().map_while(|name| object.headers.get(*name).map(String::as_str)));
-    let bytes = STANDARD.decode(text).ok().filter(|bytes| bytes.len() <= MAX_THUMBNAIL)?;
+    let parts = || THUMBNAIL_HEADERS.iter().filter_map(|name| object.headers.get(*name).map(String::as_str));
+    let bytes = STANDARD.decode(String::from_iter(parts())).ok().filter(|_| parts().all(|part| part.len() <= MAX_THUMBNAIL_HEADER))?;
     let media_type = match bytes[..] {
         [0xff, 0xd8, 0xff, ..] => JPEG,
         [0x89, b'P', b'N', b'G', ..] => "image/png",

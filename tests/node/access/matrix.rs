@@ -113,6 +113,11 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
         "/-/sites/app/rollout",
         AdminsAnd("write create write:app create:app admin:app read,write,delete:app/in/ read,write,delete:app/out/"),
     ),
+    ("POST /-/sites/{bucket}/rollback", "/-/sites/app/rollback?to=1", AdminsAnd("admin:app")),
+    // The further rights depend on the body, or on the link: see `stored_links`.
+    ("POST /-/links", "", AnyKey),
+    ("GET /-/links", "", AnyKey),
+    ("DELETE /-/links/{id}", "/-/links/0123456789abcdef", AnyKey),
     ("GET /-/setup", "", AdminsAnd("")),
     ("PUT /-/setup", "", AdminsAnd("")),
     ("GET /-/webhooks", "", AdminsAnd("read")),

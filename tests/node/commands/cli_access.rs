@@ -151,3 +151,14 @@ fn share_prefers_https_to_the_advertised_address_and_that_to_loopback() {
         assert!(shared.text().starts_with(&format!("{origin}/app/a.txt?share=")) && !shared.said.contains("loopback"), "{shared:?}");
     }
 }
+
+#[test]
+fn a_saved_login_does_not_hide_the_admin_key_from_a_command_that_needs_it() {
+    let (node, home) = (Node::locked(), tempfile::tempdir().unwrap());
+    let variables = [("XDG_CONFIG_HOME", home.path().to_str().unwrap())];
+    let mut login = command(at(&node), &["login", at(&node)]);
+    login.envs(variables);
+    feed_command(login, node.issue(&["read"]).as_bytes()).expect(0);
+    run_with(at(&node), &variables, &["key", "ls"]).expect(1);
+    run_with(at(&node), &variables, &["invite"]).expect(0);
+}

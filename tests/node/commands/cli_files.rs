@@ -146,3 +146,28 @@ fn the_commands_that_scripts_need_print_json() {
         assert!(!command(&node, &format!("{line} --json"), 0).json()[field].is_null(), "{line}");
     }
 }
+
+#[test]
+fn the_opposite_of_a_move_that_is_under_way_deletes_nothing() {
+    let node = filled();
+    // This is what `mv files/c files/d` has done before it deletes.
+    command(&node, "cp files/c files/d", 0);
+    for line in ["mv files/d files/c", "mv --force files/d files/c"] {
+        assert!(command(&node, line, 4).said.contains("older file with the same content"));
+    }
+    command(&node, "mv files/c files/d", 0);
+    assert_eq!(names(&node, "ls files"), ["a/", "ab", "d"]);
+}
+
+#[test]
+fn ls_lists_versions_for_get_and_a_dry_run_restores_none() {
+    let node = filled();
+    command(&node, "bucket set files --keep-versions 30d", 0);
+    node.write("/files/a/1", b"newer");
+    assert_eq!(names(&node, "ls --versions files/a"), ["NAME", "a/1", "a/1", "a/b/2"]);
+    let earlier = &command(&node, "ls --versions files/a/1 --json", 0).json()["versions"][1];
+    assert_eq!(command(&node, &format!("get {}", earlier["id"].as_str().unwrap()), 0).text(), "a/1");
+    let restore = format!("bucket restore files --dry-run --at {}", earlier["created"].as_str().unwrap());
+    assert!(command(&node, &restore, 0).text().contains("would restore 1 file"));
+    assert_eq!(node.read("/files/a/1").text(), "newer");
+}

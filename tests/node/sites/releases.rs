@@ -27,7 +27,7 @@ fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
     assert_eq!(["/", "/old", "/.well-known/security.txt"].map(|path| visit(&node, path).text()), ["/1.js", "old", "contact"]);
     assert!(admin(&node, &["rollback", "site"]).expect(3).said.contains("no earlier release"));
 
-    assert!(build(2).publish(&node, &[]).expect(0).said.contains("release 2 is live: 3 files, 2 sent"));
+    assert!(build(2).publish(&node, &["-m", "new menu"]).expect(0).said.contains("release 2 is live: 3 files, 2 sent"));
     let page = visit(&node, "/");
     assert_eq!((page.text().as_str(), visit(&node, "/1.js").status), ("/2.js", 200));
     for path in ["/old", "/.env", "/-/head", "/-/files/", "/-/buckets"] {
@@ -43,6 +43,7 @@ fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
     }
     assert!(admin(&node, &["releases", "site"]).expect(0).lines()[1].ends_with("live, rollback to 1"));
     admin(&node, &["rollback", "site", "--to", "2"]).expect(0);
+    assert!(admin(&node, &["releases", "site"]).expect(0).lines()[1].ends_with("new menu"));
     assert_eq!(visit(&node, "/").text(), "/2.js");
 
     build(3).publish(&node, &["--withdraw"]).expect(0);

@@ -41,6 +41,9 @@ fn files_go_into_the_folder_shown_and_replace_nothing_unasked() {
     assert_eq!(node.read(path).body, b"first");
     browser.press("Replace");
     eventually("it is replaced", || node.read(path).body == b"second");
+    drop_files(&browser, "[new File(['third'], 'private.txt')]");
+    browser.press("Keep both");
+    eventually("it has another name", || node.read(&path.replace(".txt", "%20(2).txt")).body == b"third");
 
     std::fs::create_dir_all(folder.path().join("trip/day")).unwrap();
     ["trip/day/a.txt", "trip/.env"].iter().for_each(|name| std::fs::write(folder.path().join(name), "x").unwrap());

@@ -2,6 +2,7 @@
 
 use gossip_cdn_cluster::{Node, ROOT, eventually};
 
+use crate::access::{rules, violations};
 use crate::browser::{Browser, Glass};
 use crate::keys::sign_in;
 use crate::uploads::drop_files;
@@ -34,7 +35,7 @@ fn a_shared_album_loads_thumbnails_and_is_viewed_by_keys_and_swipes() {
     browser.press("Sign out");
 
     browser.go(&link);
-    let small = "[...document.querySelectorAll('.gallery img')].map((it) => it.naturalWidth > 0 && it.naturalWidth <= 240).join()";
+    let small = "[...document.querySelectorAll('.gallery img')].map((it) => it.naturalWidth > 0 && it.naturalWidth <= 400).join()";
     browser.eventually("three have thumbnails, and one shows its name", &format!("{small} === 'true,true,true'"));
     let loaded = browser.js("return performance.getEntriesByType('resource').reduce((sum, it) => sum + it.encodedBodySize, 0)", vec![]);
     assert!(loaded.as_u64().unwrap() < 100_000, "no original was loaded: {loaded}");
@@ -56,4 +57,44 @@ fn a_shared_album_loads_thumbnails_and_is_viewed_by_keys_and_swipes() {
     browser.eventually("going back shows the grid", "document.querySelector('.gallery') && !document.querySelector('dialog').open");
     browser.press("Download all");
     eventually("the album is saved", || browser.downloaded("trip.zip").is_some());
+}
+
+#[test]
+fn a_guest_enters_a_password_and_adds_photos_until_the_link_is_revoked_from_the_list() {
+    let node = Node::locked();
+    node.write("/photos/trip/a.png", b"mine");
+    let (owner, guest) = (Browser::at(&node.url("/#/buckets/photos/trip/")), Browser::through(Glass { phone: true, ..Glass::default() }));
+    let check = |browser: &Browser, place: &str, text: &str| {
+        browser.says(place, text);
+        assert_eq!(violations(browser, &rules()), [""; 0], "{text}");
+    };
+    sign_in(&owner, ROOT, "");
+    owner.press("Share");
+    owner.type_into("dialog [name=rights]", "View,");
+    check(&owner, "dialog", "Most that they can add");
+    owner.type_into("dialog [type=password]", "sésame\u{e007}");
+    owner.says("dialog .link", "?share=");
+    let link = owner.text("dialog .link");
+
+    guest.go(&link);
+    guest.type_into("input", "wrong\u{e007}");
+    check(&guest, "main", "The password is wrong");
+    guest.type_into("input", "sésame\u{e007}");
+    check(&guest, "main", "Add files");
+    guest.js_later(PHOTOS);
+    drop_files(&guest, "photos");
+    check(&guest, ".title", "4 files");
+    assert_eq!(node.read("/photos/trip/a.png").text(), "mine");
+    assert!(node.read("/photos/trip/b.png?thumbnail").body.len() > 5700, "the thumbnail takes several headers");
+
+    owner.press("Close");
+    owner.press_in_menu("What uses the space");
+    check(&owner, "tr.strong", "Total\t4");
+    owner.press("Links");
+    check(&owner, "table", "of 10.0 GiB");
+    owner.press("Revoke");
+    owner.confirm();
+    owner.says("main", "No links");
+    guest.go(&link);
+    guest.says("h1", "This link does not work");
 }

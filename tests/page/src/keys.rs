@@ -136,17 +136,21 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
     browser.press_in_menu("Download as a zip");
     eventually("the archive is saved", || browser.downloaded("trip.zip").is_some());
     browser.press("Share");
-    browser.js("document.querySelectorAll('dialog select')[1].value = 3600", vec![]);
+    browser.js("[...document.querySelectorAll('dialog select')].at(-1).value = 3600", vec![]);
     browser.press("Create link");
     shows_picture(browser, "dialog .qr");
-    assert_eq!(requests(browser, "it.name.endsWith('&seconds=3600')").len(), 1);
+    let listed = node.read("/-/links").json()["links"][0].clone();
+    assert_eq!(
+        browser.js("return Math.round((Date.parse(arguments[0].until) - Date.parse(arguments[0].created)) / 60000)", vec![listed]),
+        60
+    );
     let link = link_in(browser, node, "dialog .link");
     assert_eq!(violations(browser, &rules()), [""; 0]);
     assert!(send("GET", &link, &[], None).text().contains("b.svg"));
     let shown = browser.text("dialog .link");
     browser.press("Close");
-    browser.press("Share");
-    browser.press("Revoke an earlier link");
+    browser.press("Links");
+    browser.press("Revoke another link");
     browser.answer(&shown);
     browser.says("dialog", "The link was revoked");
 
@@ -226,19 +230,20 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
 }
 
 #[test]
-fn a_key_for_one_bucket_is_issued_and_revoked() {
+fn a_key_for_one_folder_is_issued_and_revoked() {
     let node = Node::locked();
-    ["/app/a.txt", "/other/b.txt"].iter().for_each(|path| drop(node.write(path, b"x")));
+    ["/app/in/a.txt", "/app/a.txt", "/other/b.txt"].iter().for_each(|path| drop(node.write(path, b"x")));
     let browser = Browser::at(&node.url("/#/keys"));
     sign_in(&browser, ROOT, "");
     browser.press("New key");
+    browser.type_into("dialog label:nth-of-type(3) input", "in");
     browser.answer("shop");
     browser.says("dialog", "shown only once");
     // Debian 12's AWS CLI 2.9.19 takes the endpoint only from this option, and calls Amazon without it.
     browser.says("dialog", &format!("aws --endpoint-url {} s3 ls", node.server.url));
     let [id, secret] = [1, 2].map(|line| browser.text(&format!("dialog li:nth-child({line}) code")));
     let status = |path: &str| send("GET", &node.url(path), &[("authorization", &format!("Bearer {id}:{secret}"))], None).status;
-    assert_eq!(["/app/a.txt", "/other/b.txt"].map(status), [200, 403]);
+    assert_eq!(["/app/in/a.txt", "/app/a.txt", "/other/b.txt"].map(status), [200, 403, 403]);
     browser.press("Close");
     browser.press("Revoke");
     browser.confirm();

@@ -35,7 +35,9 @@ fn the_banner_tells_when_files_have_no_copy() {
     [1, 3].into_iter().for_each(|seed| drop(network.nodes[0].upload("large.bin", &noise(200_000, seed))));
     network.converge();
     let browser = Browser::at(&network.nodes[1].url("/#/network"));
-    browser.says("#health.soft", "All 2 files have all their copies.");
+    browser.press("1 copy");
+    browser.says("dialog", "All 2 files have all their copies.");
+    browser.press("Close");
     network.nodes[0].server.kill();
     browser.says("#health.gone", "All 2 files have no copy on a node that answers.");
     browser.press("Show them");

@@ -1,6 +1,6 @@
-//! Tests the overview and the pages of sites: their traffic, and purging a cache.
+//! Tests the overview and the pages of sites: their traffic, their settings, rollbacks, and purging a cache.
 
-use gossip_cdn_cluster::{Node, send, site_in_front_of};
+use gossip_cdn_cluster::{Node, eventually, node_command, send, site_in_front_of};
 
 use crate::access::{rules, violations};
 use crate::browser::{Browser, Glass};
@@ -54,4 +54,38 @@ fn the_overview_leads_to_the_page_of_a_site_and_neither_breaks_a_rule_of_access(
         );
         browser.says(".site", "Requests per day");
     }
+}
+
+#[test]
+fn a_site_is_created_edited_rolled_back_and_removed() {
+    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
+    let visit = |host: &str| send("GET", &node.url("/"), &[("host", host)], None).text();
+    let browser = Browser::at(&node.url("/#/sites"));
+    browser.press("New site");
+    browser.type_into("dialog label:nth-of-type(2) input", "www.example.org");
+    browser.answer("www");
+    browser.says("main", "Nothing is published yet");
+    browser.press("Edit");
+    browser.answer("blog.example.org *.preview.example.org");
+    browser.says(".lead", "blog.example.org");
+    for (text, flags) in [("good", &[][..]), ("bad", &[]), ("draft", &["--preview", "feature/New_Nav"])] {
+        std::fs::write(folder.path().join("index.html"), text).unwrap();
+        let published =
+            node_command().arg("publish").arg(folder.path()).args(["www", "-m", text, "--node", &node.server.url]).args(flags).output();
+        assert!(published.unwrap().status.success());
+    }
+    browser.says("main", "feature-new-nav");
+    assert_eq!(violations(&browser, &rules()), [""; 0]);
+    browser.press("Roll back");
+    browser.confirm();
+    eventually("visitors get the first release", || visit("blog.example.org") == "good");
+
+    browser.press_in_menu("Edit the site file");
+    browser.type_into("dialog textarea", "\ncolour = 1");
+    browser.press("Save");
+    browser.says("dialog .warning", "colour");
+    browser.press("Cancel");
+    browser.press_in_menu("Remove the site");
+    browser.confirm();
+    browser.says("main", "No sites yet");
 }

@@ -1,12 +1,14 @@
 // The viewer on the page of a folder: opens its pictures and videos one at a time, with arrows, keys and swipes.
 
-import { h, show } from './dom.js';
-import { gallery as texts, general } from './texts.js';
+import { h, show } from '../dom.js';
+import { general } from '../texts.js';
+import { viewer as texts } from './texts.js';
 
 /** How far a finger must move sideways for a swipe, in pixels. */
 const SWIPE = 50;
 
-const links = [...document.querySelectorAll('.gallery a')];
+/** @type {HTMLAnchorElement[]} */
+let links = [];
 const title = h('h2', { id: 'viewed', 'aria-live': 'polite' });
 const stage = h('div', { className: 'stage' });
 const download = h('a', { className: 'button', download: '' }, texts.download);
@@ -19,7 +21,7 @@ let at = 0;
 function view(wanted) {
   at = (wanted + links.length) % links.length;
   const { href, textContent: name, classList } = links[at];
-  const onerror = ({ target }) => target.replaceWith(h('p', null, texts.cannotShow));
+  const onerror = ({ target }) => target.replaceWith(h('div', { className: 'notice' }, h('p', null, texts.cannotShow), h('a', { className: 'button primary', href: download.href, download: '' }, texts.save)));
   show(title, name, h('small', null, texts.position(at + 1, links.length)));
   show(stage, classList.contains('video') ? h('video', { src: href, controls: true, playsInline: true, onerror }) : h('img', { src: href, alt: name, onerror }));
   download.href = `${href}${href.includes('?') ? '&' : '?'}download`;
@@ -37,17 +39,16 @@ function closed() {
 
 addEventListener('popstate', () => { if (!history.state?.isViewing) viewer.close(); });
 
-links.forEach((link, place) => {
-  link.addEventListener('click', (event) => { if (!event.ctrlKey && !event.metaKey) { event.preventDefault(); view(place); } });
-  // A file without a thumbnail shows its name.
-  const picture = link.querySelector('img');
-  if (picture.complete && picture.currentSrc && picture.naturalWidth === 0) picture.remove();
-  else picture.addEventListener('error', () => picture.remove());
-});
+/** Makes these tiles open in the viewer. */
+export function addViewer(tiles) {
+  links = tiles;
+  links.forEach((link, place) => link.addEventListener('click', (event) => { if (!event.ctrlKey && !event.metaKey) { event.preventDefault(); view(place); } }));
+  document.body.append(viewer);
+}
 
 viewer.addEventListener('keydown', ({ key, target }) => {
   const step = { ArrowLeft: -1, ArrowRight: 1 }[key];
-  if (step && target.localName !== 'video') view(at + step);
+  if (step && !(target instanceof HTMLVideoElement)) view(at + step);
 });
 
 let touched = null;
@@ -56,4 +57,3 @@ stage.addEventListener('touchend', ({ changedTouches: [end] }) => {
   const [across, down] = touched ? [end.clientX - touched.clientX, end.clientY - touched.clientY] : [0, 0];
   if (Math.abs(across) > Math.max(SWIPE, Math.abs(down))) view(at - Math.sign(across));
 });
-document.body.append(viewer);

@@ -1,16 +1,18 @@
 // The keys view: lists, issues and revokes access keys.
 
-import { ask, isLocked, read } from './api.js';
-import { commands, confirmed, h, informed, keepFocus, options, show } from './dom.js';
-import { connectLines } from './files/bucket.js';
-import { date, tame } from './format.js';
-import { asked, failed, notice, problem } from './notices.js';
-import { files, general, keys as texts } from './texts.js';
+import { ask, isLocked, read, sendJson } from '../api.js';
+import { commands, confirmed, h, informed, keepFocus, labelled, options, show } from '../dom.js';
+import { connectLines } from '../files/bucket.js';
+import { keyOf } from '../files/changes.js';
+import { date, tame } from '../format.js';
+import { asked, failed, notice, problem } from '../notices.js';
+import { files, general, titles } from '../texts.js';
+import { keys as texts } from './texts.js';
 
 export function keysView(place) {
   const body = h('section', { className: 'card', tabIndex: -1 }, isLocked ? general.loading : notice(texts.open, texts.openHint));
   const create = h('button', { type: 'button', onclick: () => newKey(load).catch(failed) }, texts.create);
-  place.append(h('div', { className: 'title' }, h('h1', null, texts.title), isLocked && create), h('p', { className: 'lead' }, texts.lead), body);
+  place.append(h('div', { className: 'title' }, h('h1', null, titles.keys), isLocked && create), h('p', { className: 'lead' }, texts.lead), body);
 
   function load() {
     read('/-/keys').then(({ keys }) => keepFocus(body, () => show(body, keys.length ? table(keys, revoke) : notice(texts.none))), (error) => show(body, problem(error, load)));
@@ -39,13 +41,18 @@ async function newKey(done) {
   const name = h('input', { required: true, maxLength: 64 });
   // The first choice is one bucket, so that a key for everything is never made by accident.
   const bucket = h('select', null, options([...buckets.map((each) => [each.name, each.name]), ['', texts.everything]]));
+  const folder = h('input', { autocapitalize: 'none' });
   const rights = h('select', null, options(Object.entries(texts.presets)));
   const seconds = h('select', null, options(texts.periods));
-  const fields = [[files.name, name], [texts.bucket, bucket], [texts.rights, rights], [texts.expires, seconds]].map(([label, field]) => h('label', null, label, field));
+  const limit = labelled(texts.folder, folder);
+  const showLimit = () => { limit.hidden = !bucket.value; };
+  bucket.addEventListener('change', showLimit);
+  showLimit();
+  const fields = [labelled(files.name, name), labelled(texts.bucket, bucket), limit, labelled(texts.rights, rights), labelled(texts.expires, seconds)];
   asked(texts.create, fields, general.create, async () => {
-    const body = JSON.stringify({ name: name.value.trim(), may: [rights.value + (bucket.value && `:${bucket.value}`)], seconds: Number(seconds.value) || undefined });
-    const key = await read('/-/keys', { method: 'POST', headers: { 'content-type': 'application/json' }, body });
+    const place = bucket.value && bucket.value + (folder.value.trim() && `/${keyOf(folder.value)}/`);
+    const key = await sendJson('POST', '/-/keys', { name: name.value.trim(), may: [rights.value + (place && `:${place}`)], seconds: Number(seconds.value) || undefined });
     done();
-    return () => informed(texts.created(tame(key.name)), h('p', { className: 'warning' }, texts.once), commands([[texts.id, key.id], [texts.secret, key.secret]]), connectLines(bucket.value, key));
+    return () => informed(texts.created(tame(key.name)), h('p', { className: 'warning' }, texts.once), commands([[texts.id, key.id], [texts.secret, key.secret]]), connectLines(place, key));
   });
 }

@@ -1,13 +1,15 @@
 // The list of the sites, and the page of one: its traffic, its origins, its releases, and a form to purge its cache.
 
 import { ask, read } from '../api.js';
-import { commands, h, options, show, toast, when } from '../dom.js';
+import { action, commands, h, keepFocus, options, show, toast } from '../dom.js';
 import { folderLink } from '../files/addresses.js';
-import { size, tame } from '../format.js';
+import { tame } from '../format.js';
 import { failed, notice, problem } from '../notices.js';
 import { may } from '../rights.js';
-import { general, sites as titles } from '../texts.js';
-import { card, regularly, trafficPanel } from './panel.js';
+import { general, titles } from '../texts.js';
+import { card, trafficPanel } from '../traffic/panel.js';
+import { followReleases, visit } from './releases.js';
+import { newSite, siteButtons } from './settings.js';
 import { sites as texts } from './texts.js';
 
 /** The host names of each site, with those that redirect and those of previews last. */
@@ -24,32 +26,44 @@ function sourceOf([{ bucket, origin }]) {
   return [bucket && [texts.serves, ' ', h('a', { href: folderLink(bucket, '') }, bucket), origin && '. '], origin && texts.caches(tame(origin))];
 }
 
+const buttonsOf = (site, [first], done) => [first && !first.name.startsWith('*') && visit(first.name), may('admin') && siteButtons(site, done)];
+
 export function sitesView(place, name) {
   if (name) return siteView(place, name);
   const body = h('div', null, h('p', { className: 'soft' }, general.loading));
-  place.append(h('div', { className: 'title' }, h('h1', null, titles.title)), body);
-  const entry = ([site, hosts]) => card(h('a', { href: `#/sites/${site}` }, site), h('p', null, namesOf(hosts)), h('p', { className: 'soft' }, sourceOf(hosts)));
+  place.append(h('div', { className: 'title' }, h('h1', null, titles.sites), may('admin') && action(texts.create, newSite, '')), body);
+  const entry = ([site, hosts]) => card(h('a', { href: `#/sites/${site}` }, site), h('p', null, namesOf(hosts)), h('p', { className: 'soft' }, sourceOf(hosts)),
+    h('div', { className: 'row buttons', 'data-id': site }, buttonsOf(site, hosts, load)));
   const none = h('section', { className: 'card' }, notice(texts.none), commands(texts.first));
-  readSites().then((sites) => show(body, sites.size ? [...sites].map(entry) : none), (error) => show(body, problem(error)));
+  const draw = (sites) => show(body, sites.size ? h('div', { className: 'columns' }, [...sites].map(entry)) : none);
+  const load = () => readSites().then((sites) => keepFocus(body, () => draw(sites)), (error) => show(body, problem(error)));
+  load();
   return () => {};
 }
 
 function siteView(place, name) {
-  const about = h('p', { className: 'lead' });
-  const history = h('div');
-  const purge = h('div');
+  const [about, buttons] = [h('p', { className: 'lead' }), h('div', { className: 'row buttons', 'data-id': name })];
+  const [history, purge] = [h('div'), h('div')];
   const traffic = trafficPanel(name);
-  place.append(h('div', { className: 'site' }, h('h1', null, tame(name)), about, traffic.element, history, purge));
-  const stops = [traffic.stop];
-  readSites().then((sites) => {
-    const hosts = sites.get(name);
-    if (!hosts || !about.isConnected) return show(about, texts.unknown);
+  let stopReleases = () => {};
+  place.append(h('div', { className: 'site' }, h('div', { className: 'title' }, h('h1', null, tame(name)), buttons), about, history, traffic.element, purge));
+
+  async function draw() {
+    const hosts = (await readSites()).get(name);
+    const hasReleases = hosts?.[0].bucket && (await read(`/-/buckets/${name}?limit=1&stale`)).bucket.site;
+    stopReleases();
+    if (!hosts || !about.isConnected) { show(about, texts.unknown); return; }
     show(about, namesOf(hosts), h('br'), sourceOf(hosts));
+    keepFocus(place, () => show(buttons, buttonsOf(name, hosts, load)));
     const purgeable = hosts.filter((host) => host.origin && !host.name.startsWith('*') && may('write', host.name));
-    if (purgeable.length) show(purge, card(texts.cache, purgeForm(purgeable.map((host) => host.name))));
-    if (hosts[0].bucket) stops.push(followReleases(history, name));
-  }, (error) => show(history, problem(error)));
-  return () => stops.forEach((stop) => stop());
+    show(purge, purgeable.length > 0 && card(texts.cache, purgeForm(purgeable.map((host) => host.name))));
+    show(history);
+    if (hasReleases) stopReleases = followReleases(history, name, hosts.find((host) => host.name.startsWith('*'))?.name);
+  }
+
+  const load = () => draw().catch((error) => show(history, problem(error, load)));
+  load();
+  return () => { traffic.stop(); stopReleases(); };
 }
 
 /** The traffic of a bucket at the nodes' own names. */
@@ -57,25 +71,6 @@ export function bucketView(place, name = '') {
   const traffic = trafficPanel(name, true);
   place.append(h('h1', null, tame(name)), h('p', { className: 'lead' }, h('a', { href: folderLink(name, '') }, texts.files)), traffic.element);
   return traffic.stop;
-}
-
-function followReleases(place, bucket) {
-  let serial = null;
-  return regularly(async () => {
-    // A bucket that is served without releases has no head.
-    const head = await read(`/-/buckets/${bucket}/-/head`).catch(() => null);
-    if (!head || head.serial === serial) return;
-    ({ serial } = head);
-    show(place, card(texts.releases, releases(bucket, head)));
-  }).stop;
-}
-
-function releases(bucket, head) {
-  const row = (release, at) => h('tr', null,
-    h('th', { scope: 'row' }, texts.release(release.number, release.rollback_of), at === 0 && h('span', { className: 'chip good' }, texts.live)),
-    h('td', { className: 'number' }, size(release.bytes)), h('td', { className: 'number' }, when(new Date(release.created).toISOString())));
-  return [h('table', null, h('tbody', null, head.releases.map(row))),
-    head.releases.length > 1 && commands([[texts.rollBack, `gossip-cdn site rollback ${bucket} --node ${location.origin}`]])];
 }
 
 function purgeForm(names) {
@@ -86,7 +81,7 @@ function purgeForm(names) {
     event.preventDefault();
     const typed = path.value.trim();
     const url = /^https?:\/\//i.test(typed) ? typed : `https://${host.value}/${typed.replace(/^\//, '')}`;
-    ask(`/-/purges?${new URLSearchParams({ url, prefix: isPrefix.checked })}`, { method: 'POST' }).then((answer) => answer.json())
+    ask(`/-/purges?${new URLSearchParams({ url, prefix: String(isPrefix.checked) })}`, { method: 'POST' }).then((answer) => answer.json())
       .then(({ confirmed, unconfirmed }) => { event.target.reset(); toast(texts.purged(confirmed, unconfirmed)); }, failed);
   };
   return h('form', { className: 'row', onsubmit }, names.length > 1 && h('label', null, texts.host, host),

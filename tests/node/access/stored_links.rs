@@ -1,0 +1,197 @@
+//! Tests stored links: their list, their passwords, and uploads with them.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise};
+use serde_json::{Value, json};
+
+use crate::access::closed::join;
+use crate::access::keys::network;
+use crate::commands::cli::{at, feed, run};
+
+/// Asks for a link to `app/in/`, unless `fields` name something else.
+fn request(node: &Node, key: &str, fields: Value) -> Answer {
+    let mut body = json!({"bucket": "app", "key": "in/"});
+    body.as_object_mut().unwrap().extend(serde_json::from_value::<serde_json::Map<_, _>>(fields).unwrap());
+    node.ask_with(key, "POST", "/-/links", &[("content-type", "application/json")], Some(body.to_string().as_bytes()))
+}
+
+/// The query of a new link, with its question mark, and the path that revokes it.
+fn create(node: &Node, key: &str, fields: Value) -> (String, String) {
+    let answer = request(node, key, fields);
+    assert_eq!(answer.status, 201, "{}", answer.text());
+    let link = answer.json();
+    (format!("?{}", link["url"].as_str().unwrap().split_once('?').unwrap().1), format!("/-/links/{}", link["id"].as_str().unwrap()))
+}
+
+fn filled(node: Node) -> Node {
+    node.write("/app/in/private.txt", b"mine");
+    node
+}
+
+fn keys(node: &Node) -> Vec<String> {
+    node.read("/-/buckets/app").json()["objects"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|object| object["key"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn a_link_is_short_is_listed_for_its_key_and_ends_at_once_on_all_nodes() {
+    let mut nodes: [Node; 3] = network();
+    nodes[0].write("/app/in/a", b"a");
+    let [key, other] = [(); 2].map(|()| nodes[0].issue(&["read:app/in/"]));
+    let [(query, route), (with_key, _)] = [(); 2].map(|()| create(&nodes[0], &key, json!({})));
+    assert_eq!(query.len(), "?share=".len() + 22);
+    let statuses = |nodes: &[Node; 3], query: &str| nodes.each_ref().map(|node| node.get(&format!("/app/in/a{query}")).status);
+    assert_eq!(statuses(&nodes, &query), [200; 3]);
+    nodes[1].get(&format!("/app/{query}")).problem(403);
+    nodes[1].put(&format!("/app/in/b{query}"), b"b").problem(401);
+
+    // The other nodes were invited, so they cannot derive the secret.
+    let lists = nodes.each_ref().map(|node| node.ask(&key, "GET", "/-/links").text());
+    assert_eq!(lists.map(|list| (list.contains("/app/in/"), list.contains(&query))), [(true, true), (true, false), (true, false)]);
+    assert_eq!(nodes[0].ask(&other, "GET", "/-/links").json()["links"], json!([]));
+    nodes[0].ask(&other, "DELETE", &route).problem(403);
+    assert_eq!(nodes[1].ask(&key, "DELETE", &route).status, 204);
+    assert_eq!(statuses(&nodes, &query), [403; 3]);
+
+    nodes[0].server.kill();
+    nodes[0].restart();
+    eventually("the other link has survived", || nodes[0].read("/-/links").text().contains(&with_key));
+    nodes[0].revoke(&key);
+    eventually("it ends with its key", || statuses(&nodes, &with_key) == [403; 3]);
+    assert_eq!(nodes[0].read("/-/links").json()["links"], json!([]));
+}
+
+#[test]
+fn a_link_gives_no_right_that_its_creator_lacks() {
+    let node = filled(Node::locked());
+    let (reads, uploads, both) = (json!({}), json!({"quota": 9999}), json!({"quota": 9999, "read": true}));
+    for (may, statuses) in [("read:app", [201, 403, 403]), ("create:app/in/", [403, 201, 403]), ("read,write:app/out/", [403; 3])] {
+        let key = node.issue(&[may]);
+        assert_eq!([&reads, &uploads, &both].map(|fields| request(&node, &key, fields.clone()).status), statuses, "{may}");
+    }
+    request(&node, &node.issue_with(&json!({"may": ["write"], "bytes": 5})), uploads).problem(409);
+    for fields in [json!({"read": false}), json!({"quota": 0}), json!({"password": ""}), json!({"key": "in/private.txt", "quota": 9})] {
+        request(&node, ROOT, fields).problem(400);
+    }
+}
+
+#[test]
+fn an_upload_link_replaces_nothing_and_reveals_nothing() {
+    let node = filled(Node::locked());
+    let ((query, _), guid) = (create(&node, ROOT, json!({"quota": 1 << 20})), node.guid_of("/app/in/private.txt"));
+    let sent = node.put(&format!("/app/in/private.txt{query}"), b"theirs");
+    assert_eq!((sent.status, &*sent.text()), (201, "private.txt\n"));
+    assert_eq!(Vec::from_iter(keys(&node).iter().map(|key| node.read(&format!("/app/{key}")).text())), ["theirs", "mine"]);
+
+    let paths = ["/app/in/private.txt", "/app/in/", "/app/", "/app", "/-/buckets/app", "/-/links", &format!("/blobs/{guid}")];
+    for (path, more) in paths.iter().flat_map(|path| ["", "&zip", "&thumbnail", "&list-type=2"].map(|more| (path, more))) {
+        let text = node.get(&format!("{path}{query}{more}")).text();
+        assert!(!text.contains("mine") && !text.contains("private-"), "{path}{more}: {text}");
+    }
+    let before = keys(&node);
+    for path in ["/app/a", "/app/in/", "/other/in/a", "/a.txt", "/app/in/%2E%2E/a", &format!("/blobs/{guid}")] {
+        assert!(node.put(&format!("{path}{query}"), b"x").status >= 400, "{path}");
+    }
+    for header in [
+        ("if-match", "*"),
+        ("if-none-match", "*"),
+        ("cache-control", "public"),
+        ("x-amz-acl", "public-read"),
+        ("x-amz-copy-source", "/app/in/private.txt"),
+    ] {
+        assert!(node.put_with(&format!("/app/in/b{query}"), &[header], b"x").status >= 400, "{header:?}");
+    }
+    node.delete(&format!("/app/in/private.txt{query}")).problem(401);
+    node.as_admin("PATCH", "/-/buckets/app?public=true");
+    assert!(node.put(&format!("/app/in/b{query}"), b"x").problem(409).contains("published"));
+    assert_eq!((keys(&node), &*node.read("/app/in/private.txt").text()), (before, "mine"));
+}
+
+#[test]
+fn three_nodes_that_get_uploads_at_once_keep_the_quota_together() {
+    let nodes: [Node; 3] = network();
+    nodes[0].as_admin("PUT", "/-/buckets/app");
+    let (query, _) = create(&nodes[0], &nodes[0].admin_key(), json!({"quota": 1_050_000}));
+    let urls = Vec::from_iter((0..30).map(|number| nodes[number % 3].url(&format!("/app/in/{number:02}{query}"))));
+    let mut statuses: Vec<u16> = std::thread::scope(|scope| {
+        let uploads = Vec::from_iter(
+            urls.iter().map(|url| scope.spawn(|| gossip_cdn_cluster::send("PUT", url, &[], Some(&noise(100_000, 1))).status)),
+        );
+        uploads.into_iter().map(|upload| upload.join().unwrap()).collect()
+    });
+    statuses.sort_unstable();
+    assert_eq!(statuses, [&[201; 10][..], &[403; 20]].concat());
+    assert_eq!(keys(&nodes[2]).len(), 10);
+}
+
+#[test]
+fn an_upload_that_is_under_way_ends_with_its_link() {
+    let node = filled(Node::locked());
+    let (query, route) = create(&node, ROOT, json!({"quota": 9999}));
+    let mut upload = TcpStream::connect(node.server.authority()).unwrap();
+    write!(upload, "PUT /app/in/late{query} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\nConnection: close\r\n\r\na").unwrap();
+    eventually("it is admitted", || node.read("/metrics").text().lines().any(|line| line.ends_with("{pool=\"uploads\"} 1")));
+    node.as_admin("DELETE", &route);
+    upload.write_all(b"b").unwrap();
+    let mut answer = String::new();
+    upload.read_to_string(&mut answer).unwrap();
+    assert!(answer.contains("was revoked"), "{answer}");
+    assert_eq!(keys(&node), ["in/private.txt"]);
+}
+
+#[test]
+fn a_password_guards_reads_and_uploads_and_guessing_it_is_throttled() {
+    let node = filled(Node::locked());
+    let fields = json!({"password": "open sesame", "quota": 9999, "read": true});
+    let [link, other] = [(); 2].map(|()| format!("/app/in/private.txt{}", create(&node, ROOT, fields.clone()).0));
+    node.get(&link).problem(401);
+    node.put(&link, b"x").problem(401);
+    let opened = node.ask(":open sesame", "GET", &link);
+    let cookie = [("cookie", opened.header("set-cookie").split_once("; Path=/; HttpOnly").unwrap().0)];
+    assert_eq!([&*link, &other, "/app/in/private.txt"].map(|path| node.get_with(path, &cookie).status), [200, 401, 401]);
+
+    let url = &node.url(&other);
+    let guess = |number| gossip_cdn_cluster::send("GET", url, &[("authorization", &format!("Bearer :{number}"))], None).status;
+    let mut statuses: Vec<u16> = std::thread::scope(|scope| {
+        let guesses = Vec::from_iter((0..30).map(|number| scope.spawn(move || guess(number))));
+        guesses.into_iter().map(|guess| guess.join().unwrap()).collect()
+    });
+    statuses.sort_unstable();
+    assert_eq!((statuses[9], statuses[15]), (401, 429), "{statuses:?}");
+    assert_eq!(node.put_with(&link, &cookie, b"x").status, 201);
+}
+
+#[test]
+fn the_command_line_creates_lists_and_revokes_links() {
+    let node = filled(Node::locked());
+    let arguments = ["share", "app/new", "--upload", "1MiB", "--read", "--password", "--name", "guests", "--json"];
+    let created = feed(at(&node), &arguments, b"sesame\n").expect(0).json();
+    let (id, link) = (created["id"].as_str().unwrap(), created["url"].as_str().unwrap().strip_prefix(at(&node)).unwrap());
+    assert!(node.ask(":sesame", "GET", link).text().contains("This folder is empty"));
+    assert!(run(at(&node), &["share", "app/in", "--signed"]).expect(0).text().contains("/app/in/?share="));
+    let listed = run(at(&node), &["share", "ls"]).expect(0);
+    assert!(
+        listed.lines().len() == 2 && [id, link, "guests", "with password"].iter().all(|part| listed.text().contains(part)),
+        "{listed:?}"
+    );
+    run(at(&node), &["share", "revoke", id]).expect(0);
+    assert!(node.get(link).problem(403).contains("revoked"));
+}
+
+#[test]
+fn a_guest_has_links_of_its_own() {
+    let founder = filled(Node::locked());
+    let guest = filled(join(run(at(&founder), &["invite", "--owner", "ada"]).expect(0).text().trim()));
+    let link = run(at(&guest), &["share", "app/in/private.txt"]).expect(0);
+    let path = link.text().trim().strip_prefix(at(&guest)).unwrap();
+    assert_eq!([&guest, &founder].map(|node| node.get(path).status), [200, 403]);
+    assert_eq!(founder.read("/-/links").json()["links"], json!([]));
+    run(at(&guest), &["share", "revoke", link.text().trim()]).expect(0);
+    guest.get(path).problem(403);
+}
