@@ -23,6 +23,8 @@ const REMEMBERED_FOR: Duration = Duration::from_mins(10);
 const MAX_REMEMBERED: usize = 16_384;
 /// How many wrong passwords an address may try in a minute.
 const GUESSES: u32 = 10;
+/// How many checks may wait for their turn: a few seconds of work.
+const MAX_WAITING: usize = 128;
 
 /// The recent checks at a node.
 #[derive(Debug)]
@@ -32,11 +34,17 @@ pub struct Passwords {
     guesses: Limiter,
     /// One check runs at a time, because it takes 19 MiB. `guesses` bounds how many of one address wait.
     turn: Semaphore,
+    waiting: Semaphore,
 }
 
 impl Default for Passwords {
     fn default() -> Self {
-        Self { results: Cache::new(MAX_REMEMBERED), guesses: Limiter::new(GUESSES, Duration::from_mins(1)), turn: Semaphore::new(1) }
+        Self {
+            results: Cache::new(MAX_REMEMBERED),
+            guesses: Limiter::new(GUESSES, Duration::from_mins(1)),
+            turn: Semaphore::new(1),
+            waiting: Semaphore::new(MAX_WAITING),
+        }
     }
 }
 
@@ -56,6 +64,7 @@ impl Passwords {
     }
 
     async fn verify(&self, password: &str, hash: &str, address: IpAddr) -> Result<(bool, Instant), Duration> {
+        let _place = self.waiting.try_acquire().map_err(|_| Duration::from_secs(1))?;
         self.guesses.take(address)?;
         let _turn = self.turn.acquire().await;
         let (password, hash) = (password.to_owned(), hash.to_owned());

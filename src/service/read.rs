@@ -9,6 +9,7 @@
 //! 2. If no member has the bytes any more, the read starts again with the new version.
 
 pub(crate) mod capture_times;
+mod exif;
 pub mod thumbnails;
 
 use std::cell::Cell;

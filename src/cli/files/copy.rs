@@ -193,10 +193,11 @@ impl Copier<'_> {
         if step.to.key.is_empty() {
             return if step.size == 0 { Ok(()) } else { Err(CommandError::Usage("this file would have no name".into())) };
         }
-        // A forced move must not write over an equal file, which may be the source of the opposite move.
-        let is_copied = (self.dry_run || self.force && self.originals == Originals::Delete) && self.is_copied(step).await?;
-        if is_copied || self.dry_run {
-            return Ok(());
+        if self.dry_run {
+            return self.is_copied(step).await.map(drop);
+        } else if self.force && self.originals == Originals::Delete {
+            // This fails for the source of an opposite move.
+            self.is_copied(step).await?;
         }
         match self.write(step).await {
             Err(CommandError::Conflict(_)) if !self.force && self.is_copied(step).await? => Ok(()),

@@ -49,7 +49,7 @@ async fn upload(request: HttpRequest, service: Data<Service>, payload: Payload) 
     Box::pin(store(&request, &service, body.clone())).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
-/// Answers with the name that the file has got. A client that may not read gets the name that it has sent.
+/// Answers with the name that the file has got.
 async fn store(request: &HttpRequest, service: &Service, body: Body) -> Result<HttpResponse, Error> {
     let (path, author, headers) = (KeyPath::of(request)?, auth::principal(request), request.headers());
     refuse_partial(headers)?;
@@ -62,7 +62,7 @@ async fn store(request: &HttpRequest, service: &Service, body: Body) -> Result<H
         .upload_by_link((&author, client_of(request)), objects::object(&path, headers)?, body::content_length(headers), chunks)
         .await?;
     auth::allow(request, Exposure::Private);
-    let name = base_name(if auth::may_read_target(request) { &key } else { &path.key });
+    let name = base_name(&key);
     Ok(HttpResponse::Created().insert_header(NO_STORE).insert_header(header::ContentType::plaintext()).body(format!("{name}\n")))
 }
 

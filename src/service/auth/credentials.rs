@@ -22,9 +22,9 @@ use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
-use tokio::sync::Mutex;
 
 use super::leaks::LeakGuard;
+use super::links::LinkUploads;
 use super::{Denial, Principal, SessionId, Throttle};
 use crate::{Error, Service};
 
@@ -71,8 +71,7 @@ pub struct AuthState {
     pub throttle: Throttle,
     pub(super) leaks: LeakGuard,
     pub(super) link_passwords: Passwords,
-    /// Held while an upload is charged to a link, so that only other nodes compete for the link's record.
-    pub(super) charging: Mutex<()>,
+    pub(super) link_uploads: LinkUploads,
 }
 
 impl AuthState {
@@ -85,7 +84,7 @@ impl AuthState {
             throttle: Throttle::new(failed_logins),
             leaks: LeakGuard::new(),
             link_passwords: Passwords::default(),
-            charging: Mutex::default(),
+            link_uploads: LinkUploads::default(),
         }
     }
 }

@@ -24,6 +24,7 @@ use gossip_cdn_server::request::Sender;
 use uuid::Uuid;
 
 pub use self::stored::LinkOptions;
+pub(super) use self::uploads::LinkUploads;
 use super::{AuthState, Denial, Principal, Resource, Shared};
 use crate::barriers::Freshness;
 use crate::buckets::Bucket;

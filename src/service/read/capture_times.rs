@@ -1,30 +1,28 @@
 //! Finds out when photos and videos were taken, for the order of an album (proposal 0051).
 //!
-//! 1. Only metadata is read: Exif in JPEG, HEIC, PNG and WebP, and the movie header in MP4 and QuickTime.
+//! 1. Only metadata is read: Exif near the start or the end of a photo, and the movie header in MP4 and QuickTime.
 //! 2. Files are a stranger's input. Only a few short pieces of each are read, and only once for each content.
 //! 3. Exif has local time, and many cameras leave the zone out. Those get the most common zone in the album.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::sync::Arc;
 use std::time::Duration;
 
-use exif::{DateTime, In, Tag, Value};
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::{BlobId, ContentHash};
 use gossip_cdn_schema::time::parse_rfc3339;
 use quick_cache::sync::Cache;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::exif::Exif;
 use super::thumbnails::JPEG_HEAD;
 use crate::auth::Principal;
-use crate::{Error, Service};
+use crate::{Error, Service, media};
 
 /// Most contents whose time is remembered: about 6 MB.
 const MAX_REMEMBERED: usize = 65_536;
-/// Most pieces that are read of one file. Metadata is at its start, or behind its pictures.
-const MAX_PIECES: usize = 3;
+/// Most boxes of a movie that are looked at. Its header is usually among the first five.
+const MAX_BOXES: usize = 8;
 /// How many files are read at once.
 const AT_ONCE: usize = 8;
 /// How long an album waits for its times. The next request goes on with the rest.
@@ -42,16 +40,6 @@ enum CaptureTime {
     Utc(i64),
     /// With the minutes by which its zone is ahead of UTC, if the file has them.
     Local(i64, Option<i16>),
-}
-
-/// The pieces of a file that have been fetched. A read anywhere else fails, and notes where it was.
-#[derive(Default)]
-struct Excerpt {
-    size: u64,
-    /// By their offsets.
-    pieces: BTreeMap<u64, Vec<u8>>,
-    position: u64,
-    missed: Option<u64>,
 }
 
 impl Default for CaptureTimes {
@@ -79,12 +67,16 @@ impl Service {
         if let Some(time) = known.get(&hash) {
             return Ok(time);
         }
-        let (mut excerpt, mut time) = (Excerpt { size, missed: Some(0), ..Excerpt::default() }, None);
-        for _ in 0..MAX_PIECES {
-            let Some(start) = excerpt.missed.take().filter(|_| time.is_none()) else { break };
-            excerpt.pieces.insert(start, self.read_bytes(self.find(blob, Some(found.version))?, start..size.min(start + JPEG_HEAD)).await?);
-            (time, excerpt) = spawn_blocking(move || (time_in(&mut excerpt), excerpt)).await.map_err(Error::internal)?;
-        }
+        let read =
+            async |start: u64, length: u64| self.read_bytes(self.find(blob, Some(found.version))?, start..size.min(start + length)).await;
+        let time = if found.payload.object().is_some_and(|object| is_video(&object.key)) {
+            movie_time(size, read).await?
+        } else {
+            match exif_time(&read(0, JPEG_HEAD).await?) {
+                None if size > JPEG_HEAD => exif_time(&read(size - JPEG_HEAD, JPEG_HEAD).await?),
+                time => time,
+            }
+        };
         known.insert(hash, time);
         Ok(time)
     }
@@ -106,73 +98,40 @@ fn in_utc(times: &[Option<CaptureTime>]) -> Vec<Option<i64>> {
     times.iter().map(|time| time.map(convert)).collect()
 }
 
-fn time_in(file: &mut Excerpt) -> Option<CaptureTime> {
-    exif_time(file).or_else(|| movie_time(file))
+/// The name decides, because many S3 clients declare no type.
+fn is_video(key: &str) -> bool {
+    media::media_type(None, Some(key)).is_ok_and(|media_type| media_type.starts_with("video/"))
 }
 
-fn exif_time(file: &mut Excerpt) -> Option<CaptureTime> {
-    file.position = 0;
-    let exif = exif::Reader::new().continue_on_error(true).read_from_container(&mut BufReader::new(file));
-    let exif = exif.or_else(|error| error.distill_partial_result(drop)).ok()?;
-    let text = |tag| if let Value::Ascii(lines) = &exif.get_field(tag, In::PRIMARY)?.value { lines.first() } else { None };
-    let mut time = DateTime::from_ascii(text(Tag::DateTimeOriginal)?).ok()?;
-    text(Tag::OffsetTimeOriginal).and_then(|zone| time.parse_offset(zone).ok());
-    let wall = parse_rfc3339(&format!("{time}Z").replace(' ', "T"))?;
-    Some(CaptureTime::Local((wall.0 / 1000).try_into().ok()?, time.offset))
+fn exif_time(piece: &[u8]) -> Option<CaptureTime> {
+    let exif = Exif::find(piece)?;
+    let wall = parse_rfc3339(&(exif.time()?.replacen(':', "-", 2).replace(' ', "T") + "Z"))?;
+    // `-05:30` is read as -530.
+    let zone = exif.zone().and_then(|zone| zone.replace(':', "").parse::<i16>().ok()).map(|zone| zone / 100 * 60 + zone % 100);
+    Some(CaptureTime::Local((wall.0 / 1000).try_into().ok()?, zone))
 }
 
-/// The creation time in the box `mvhd` (ISO/IEC 14496-12, section 8.2.2). Many programs write zero there.
-fn movie_time(file: &mut Excerpt) -> Option<CaptureTime> {
-    file.position = 0;
-    file.enter(*b"moov")?;
-    file.enter(*b"mvhd")?;
-    let [version, ..] = file.array::<4>()?;
-    let seconds = if version == 1 { u64::from_be_bytes(file.array()?) } else { u32::from_be_bytes(file.array()?).into() };
-    seconds.checked_sub(MOVIE_EPOCH)?.try_into().ok().map(CaptureTime::Utc)
-}
-
-impl Excerpt {
-    /// Moves to the content of the next box of that type.
-    fn enter(&mut self, wanted: [u8; 4]) -> Option<()> {
-        loop {
-            let (start, size, kind) = (self.position, u32::from_be_bytes(self.array()?), self.array()?);
-            let size = if size == 1 { u64::from_be_bytes(self.array()?) } else { size.into() };
-            if kind == wanted {
-                return Some(());
+/// The creation time in the box `mvhd` inside `moov` (ISO/IEC 14496-12, section 8.2.2). Many programs write zero there.
+/// `read` gets an offset and a length.
+async fn movie_time(size: u64, read: impl AsyncFn(u64, u64) -> Result<Vec<u8>, Error>) -> Result<Option<CaptureTime>, Error> {
+    let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    let mut start = 0;
+    for _ in 0..MAX_BOXES {
+        // A box begins with its size and its type. The size 1 means that a longer one follows.
+        let Ok(head) = <[u8; 20]>::try_from(read(start, 20).await?) else { break };
+        let step = match (&head[4..8], number(&head[..4])) {
+            (b"mvhd", _) => {
+                let seconds = number(if head[8] == 1 { &head[12..] } else { &head[12..16] });
+                return Ok(seconds.checked_sub(MOVIE_EPOCH).and_then(|seconds| seconds.try_into().ok()).map(CaptureTime::Utc));
             }
-            self.position = start.checked_add(size).filter(|end| *end >= self.position)?;
+            (b"moov", _) => 8,
+            (_, 1) => number(&head[8..16]),
+            (_, length) => length,
+        };
+        start = start.saturating_add(step);
+        if start >= size {
+            break;
         }
     }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let mut bytes = [0; N];
-        self.read_exact(&mut bytes).ok().map(|()| bytes)
-    }
-}
-
-impl Read for Excerpt {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.position >= self.size {
-            return Ok(0);
-        }
-        let piece = self.pieces.range(..=self.position).next_back();
-        let rest = piece.and_then(|(start, bytes)| bytes.get(usize::try_from(self.position - start).ok()?..));
-        let Some(mut rest) = rest.filter(|rest| !rest.is_empty()) else {
-            self.missed.get_or_insert(self.position);
-            return Err(io::Error::other("this piece has not been fetched"));
-        };
-        rest.read(buffer).inspect(|length| self.position += *length as u64)
-    }
-}
-
-impl Seek for Excerpt {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let position = match to {
-            SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::End(step) => self.size.checked_add_signed(step),
-            SeekFrom::Current(step) => self.position.checked_add_signed(step),
-        };
-        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(self.position)
-    }
+    Ok(None)
 }

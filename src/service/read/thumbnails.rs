@@ -4,15 +4,13 @@
 //!    small picture itself.
 //! 2. An uploader's thumbnail is part of the object's record. So it has the rights of that version, and ends with it.
 
-use std::io::Cursor;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use exif::{In, Tag};
 use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL_HEADER, Object, THUMBNAIL_HEADERS};
 use gossip_cdn_schema::headers::{SMALL_PICTURE, essence};
 
 use super::Found;
+use super::exif::Exif;
 use crate::auth::Principal;
 use crate::{Error, Service};
 
@@ -63,12 +61,9 @@ pub(crate) fn thumbnail_of(object: &Object) -> Option<Thumbnail> {
 
 /// The thumbnail in the Exif segment of a JPEG. It is stored as the sensor saw it, so it gets the photo's orientation.
 fn embedded_in(jpeg: &[u8]) -> Option<Vec<u8>> {
-    let exif = exif::Reader::new().continue_on_error(true).read_from_container(&mut Cursor::new(jpeg));
-    let exif = exif.or_else(|error| error.distill_partial_result(drop)).ok()?;
-    let number = |tag, picture| usize::try_from(exif.get_field(tag, picture)?.value.get_uint(0)?).ok();
-    let (start, length) = (number(Tag::JPEGInterchangeFormat, In::THUMBNAIL)?, number(Tag::JPEGInterchangeFormatLength, In::THUMBNAIL)?);
-    let segments = exif.buf().get(start..)?.get(..length)?.strip_prefix(JPEG_START)?;
-    let orientation = number(Tag::Orientation, In::PRIMARY).and_then(|number| number.try_into().ok()).unwrap_or(1);
+    let exif = Exif::find(jpeg)?;
+    let segments = exif.thumbnail()?.strip_prefix(JPEG_START)?;
+    let orientation = exif.orientation().and_then(|number| number.try_into().ok()).unwrap_or(1);
     Some([JPEG_START, &orientation_segment(orientation), segments].concat())
 }
 
@@ -80,8 +75,11 @@ fn orientation_segment(orientation: u8) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Cursor;
+
     use exif::experimental::Writer;
     use exif::{Field, Value};
+    use exif::{In, Tag};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise};
+use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise, send};
 use serde_json::{Value, json};
 
 use crate::access::closed::join;
@@ -86,8 +86,9 @@ fn an_upload_link_replaces_nothing_and_reveals_nothing() {
     let node = filled(Node::locked());
     let ((query, _), guid) = (create(&node, ROOT, json!({"quota": 1 << 20})), node.guid_of("/app/in/private.txt"));
     let sent = node.put(&format!("/app/in/private.txt{query}"), b"theirs");
-    assert_eq!((sent.status, &*sent.text()), (201, "private.txt\n"));
+    assert!(sent.status == 201 && sent.text().starts_with("private-"));
     assert_eq!(Vec::from_iter(keys(&node).iter().map(|key| node.read(&format!("/app/{key}")).text())), ["theirs", "mine"]);
+    assert!(node.put(&format!("/app/in/free.txt{query}"), b"x").text().starts_with("free-"), "a free name is treated like a taken one");
 
     let paths = ["/app/in/private.txt", "/app/in/", "/app/", "/app", "/-/buckets/app", "/-/links", &format!("/blobs/{guid}")];
     for (path, more) in paths.iter().flat_map(|path| ["", "&zip", "&thumbnail", "&list-type=2"].map(|more| (path, more))) {
@@ -119,10 +120,16 @@ fn three_nodes_that_get_uploads_at_once_keep_the_quota_together() {
     nodes[0].as_admin("PUT", "/-/buckets/app");
     let (query, _) = create(&nodes[0], &nodes[0].admin_key(), json!({"quota": 1_050_000}));
     let urls = Vec::from_iter((0..30).map(|number| nodes[number % 3].url(&format!("/app/in/{number:02}{query}"))));
+    let upload = |url: &str| {
+        let mut status = 0;
+        eventually("it is stored or refused", || {
+            status = send("PUT", url, &[], Some(&noise(100_000, 1))).status;
+            status != 503
+        });
+        status
+    };
     let mut statuses: Vec<u16> = std::thread::scope(|scope| {
-        let uploads = Vec::from_iter(
-            urls.iter().map(|url| scope.spawn(|| gossip_cdn_cluster::send("PUT", url, &[], Some(&noise(100_000, 1))).status)),
-        );
+        let uploads = Vec::from_iter(urls.iter().map(|url| scope.spawn(|| upload(url))));
         uploads.into_iter().map(|upload| upload.join().unwrap()).collect()
     });
     statuses.sort_unstable();
@@ -137,6 +144,7 @@ fn an_upload_that_is_under_way_ends_with_its_link() {
     let mut upload = TcpStream::connect(node.server.authority()).unwrap();
     write!(upload, "PUT /app/in/late{query} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\nConnection: close\r\n\r\na").unwrap();
     eventually("it is admitted", || node.read("/metrics").text().lines().any(|line| line.ends_with("{pool=\"uploads\"} 1")));
+    assert!(node.put(&format!("/app/in/rival{query}"), &[0; 9998]).problem(503).contains("Other uploads"));
     node.as_admin("DELETE", &route);
     upload.write_all(b"b").unwrap();
     let mut answer = String::new();
@@ -157,7 +165,7 @@ fn a_password_guards_reads_and_uploads_and_guessing_it_is_throttled() {
     assert_eq!([&*link, &other, "/app/in/private.txt"].map(|path| node.get_with(path, &cookie).status), [200, 401, 401]);
 
     let url = &node.url(&other);
-    let guess = |number| gossip_cdn_cluster::send("GET", url, &[("authorization", &format!("Bearer :{number}"))], None).status;
+    let guess = |number| send("GET", url, &[("authorization", &format!("Bearer :{number}"))], None).status;
     let mut statuses: Vec<u16> = std::thread::scope(|scope| {
         let guesses = Vec::from_iter((0..30).map(|number| scope.spawn(move || guess(number))));
         guesses.into_iter().map(|guess| guess.join().unwrap()).collect()

@@ -16,7 +16,7 @@ fn photo(time: &str, zone: &str) -> Vec<u8> {
 /// An MP4 whose header comes after its pictures, as a camera writes it.
 fn video(created: u32) -> Vec<u8> {
     let boxed = |kind: &[u8], content: &[u8]| [&u32::try_from(content.len() + 8).unwrap().to_be_bytes(), kind, content].concat();
-    let header = boxed(b"mvhd", &[[0; 4], created.to_be_bytes()].concat());
+    let header = boxed(b"mvhd", &[[0; 4], created.to_be_bytes(), [0; 4]].concat());
     [boxed(b"ftyp", b"isom\0\0\0\0"), boxed(b"mdat", &vec![1; 300_000]), boxed(b"moov", &header)].concat()
 }
 
@@ -27,7 +27,7 @@ fn photos_and_videos_come_first_in_the_order_in_which_they_were_taken() {
         ("phone-9.jpg", photo("10:00", "+02:00")),
         ("camera.JPG", photo("10:30", "   :  ")),
         ("z.mov", video(MIDNIGHT + 9 * 3600)),
-        ("phone-1.jpg", photo("11:30", "+02:00")),
+        ("late-metadata.heic", [vec![0; 200_000], photo("11:30", "+02:00")].concat()),
         ("abroad.jpg", photo("06:00", "-05:00")),
         ("2.HEIC", vec![]),
         ("10.mp4", video(0)),
