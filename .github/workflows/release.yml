@@ -33,16 +33,37 @@ jobs:
           path: dist/
           if-no-files-found: error
 
+  chart:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: helm package deploy/chart --version "${GITHUB_REF_NAME#v}" --app-version "${GITHUB_REF_NAME#v}" --destination dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: chart
+          path: dist/
+          if-no-files-found: error
+
   release:
-    needs: [dependencies, package]
+    needs: [dependencies, package, chart]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+      id-token: write
+      attestations: write
     steps:
       - uses: actions/download-artifact@v4
         with:
           path: dist
           merge-multiple: true
+      - name: Check the files, and list all checksums in one place
+        working-directory: dist
+        run: sha256sum --check ./*.sha256 && rm ./*.sha256 && sha256sum gossip-cdn* > SHA256SUMS
+      - uses: actions/attest-build-provenance@v2
+        with:
+          subject-path: dist/*
       - name: Attach the files to a draft release
         env:
           GH_TOKEN: ${{ github.token }}
