@@ -12,8 +12,9 @@ SWIPE = """stage => {
 }"""
 
 
-def share_album(host, address, key, album):
-    photos = sorted(album.iterdir())
+def share_album(host, address, key, photos):
+    """`photos` are the files of one folder, in the order in which they were taken."""
+    album = photos[0].parent
     expect.set_options(timeout=120_000)
     with sync_playwright() as playwright:
         flags = [f"--host-resolver-rules=MAP {host} {address}", "--no-proxy-server", "--ignore-certificate-errors"]
@@ -33,14 +34,15 @@ def share_album(host, address, key, album):
         owner.get_by_label("Upload folder").set_input_files(album)
         expect(owner.get_by_text(f"{len(photos)} uploaded").first).to_be_visible()
         owner.locator(f"a[href$='/photos/{album.name}/']").first.click()
-        expect(owner.get_by_text(photos[0].name).first).to_be_visible()
+        expect(owner.get_by_text(min(photos).name).first).to_be_visible()
         press("Share")
+        owner.get_by_label("They can").first.select_option(label="View, download and add files")
         press("Create link")
         link = owner.get_by_role("dialog").locator("code").inner_text()
 
         phone = browser.new_page(viewport={"width": 390, "height": 844}, is_mobile=True, has_touch=True)
         phone.goto(link)
-        expect(phone.locator(".gallery a")).to_have_count(len(photos))
+        expect(phone.locator(".gallery a")).to_have_text([photo.name for photo in photos])
         expect(phone.locator(".gallery img").first).not_to_have_js_property("naturalWidth", 0)
         phone.locator(".gallery a").first.tap()
         phone.locator(".stage").evaluate(SWIPE)
@@ -51,6 +53,18 @@ def share_album(host, address, key, album):
         with zipfile.ZipFile(download.value.path()) as archive:
             assert sorted(map(archive.read, archive.namelist())) == sorted(photo.read_bytes() for photo in photos)
 
-        press("Revoke link")
-        expect(owner.get_by_role("dialog").get_by_text("The link was revoked.")).to_be_visible()
+        # Two cameras give their photos the same names.
+        theirs = {"name": photos[0].name, "mimeType": "image/jpeg", "buffer": photos[1].read_bytes()}
+        phone.get_by_label("Add files").set_input_files(theirs)
+        expect(phone.locator(".gallery a")).to_have_count(len(photos) + 1)
+        phone.locator(".gallery .video").first.scroll_into_view_if_needed()
+        expect(phone.locator(".gallery video").first).not_to_have_js_property("videoWidth", 0)
+        phone.locator(".gallery [data-type=HEIC]").first.tap()
+        expect(phone.get_by_role("link", name="Download it")).to_be_visible()
+
+        owner.keyboard.press("Escape")
+        owner.get_by_role("link", name="Links").click()
+        press(f"Revoke photos/{album.name}/")
+        press("Revoke")
+        expect(owner.get_by_text("No links.")).to_be_visible()
         assert phone.goto(link).status >= 400

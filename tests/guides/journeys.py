@@ -92,29 +92,28 @@ def start_equal_nodes(guide):
 
 def photos(guide, internet):
     from browser import share_album
-    from PIL import Image
+    from cameras import take_photos
 
     server = internet.add("server", 1)
     computer = internet.add("computer", 10)
     internet.point("photos.example.org", 1)
     computer.sh("mkdir holiday")
     album = computer.root / "home/guide/holiday"
-    for number in range(200):
-        Image.new("RGB", (1600, 1200), (number, 120, 255 - number)).save(album / f"IMG_{number:04}.jpg")
+    files = take_photos(album, 300)
 
     root_key = key(guide.next())
     eventually(lambda: computer.sh("curl -f https://photos.example.org/readyz"))
     expect(computer, "curl -sI http://photos.example.org/", "(?i)location: https://photos.example.org/")
     expect(server, "gossip-cdn doctor", "^fine +ready")
-    share_album("photos.example.org", "203.0.113.1", root_key, album)
+    share_album("photos.example.org", "203.0.113.1", root_key, files)
     expect(server, "gossip-cdn share photos/holiday/", "^https://photos.example.org/")
     guide.next()
     link = find(r"^https://\S+share\S+", guide.next(stdin=root_key + "\n"))
     computer.sh(f"curl -fs -o album.zip '{link}&zip'")
     with zipfile.ZipFile(io.BytesIO((album.parent / "album.zip").read_bytes())) as archive:
-        assert sorted(map(archive.read, archive.namelist())) == sorted(path.read_bytes() for path in album.iterdir())
+        assert sorted(map(archive.read, archive.namelist())) == sorted(path.read_bytes() for path in [*files, files[1]])
     status = "curl -s -o /dev/null -w '%{http_code}'"
-    expect(computer, f"{status} https://photos.example.org/photos/holiday/IMG_0000.jpg", "401")
+    expect(computer, f"{status} https://photos.example.org/photos/holiday/IMG_0.jpg", "401")
     guide.next()
     expect(computer, f"{status} '{link}'", "40[13]|410")
 
