@@ -7,6 +7,8 @@ from harness import Answer, expect, now
 
 # One key may use 192 of the default 256 places for uploads.
 CONNECTIONS = 192
+# As many as the AWS CLI makes.
+RETRIES = 2
 
 
 class Bulk(Client):
@@ -32,10 +34,12 @@ class Bulk(Client):
 
 
 def _success(stream, request):
-    """Repeats a request once if its outcome is unknown, as clients do. A busy machine can delay a write that long."""
+    """Repeats a request that has timed out at the node, as S3 clients do, and says so."""
     answer = _read(stream)
-    if answer.status == 504:
-        print(f"{now():.0f} s: repeating an undecided request")
+    for _ in range(RETRIES):
+        if answer.status not in (503, 504):
+            break
+        print(f"{now():.0f} s: repeating a request after {answer.status}")
         stream.write(request)
         stream.flush()
         answer = _read(stream)
