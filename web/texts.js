@@ -64,7 +64,7 @@ export const files = {
   copyLink: 'Copy link', open: 'Open', download: 'Download', details: 'Details',
   name: 'Name', size: 'Size', copies: 'Copies', modified: 'Modified', conflict: 'conflict',
   counted: (number) => plural(number, 'file', 'files'),
-  search: 'Search', searchHint: 'Search by word or id', filterHint: 'Search this folder',
+  search: 'Search', searchHint: 'Word or id', filterHint: 'Search this folder',
   sort: 'Sort by', orders: { name: 'By name', newest: 'Newest', largest: 'Largest' },
   layout: 'View', layouts: { list: 'List', grid: 'Grid' },
   shown: (number, more, searched) => `${count(number)} shown${searched ? `, from the first ${count(searched)} names` : more ? ', more available' : ''}`,

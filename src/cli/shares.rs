@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use console::Term;
 use gossip_cdn_model::BlobId;
 use gossip_cdn_model::grant::Secret;
-use gossip_cdn_model::grant::link::Token;
+use gossip_cdn_model::grant::link::LinkCredential;
 use gossip_cdn_model::grant::stored_link::LinkId;
 use gossip_cdn_schema::access::{LinkRequest, LinkResponse, LinksResponse, ShareResponse};
 use gossip_cdn_schema::keys;
@@ -103,7 +103,7 @@ fn route_of_link(text: &str) -> Result<String, &'static str> {
     if let Ok(id) = text.parse::<LinkId>() {
         return Ok(format!("/-/links/{id}"));
     }
-    let token = share_token(split_link(text).1).filter(|token| token.parse::<Token>().is_ok());
+    let token = share_token(split_link(text).1).filter(|token| token.parse::<LinkCredential>().is_ok());
     token
         .map(|token| format!("/shares/{token}"))
         .ok_or("expected an id from `gossip-cdn share ls`, or a complete shared link with its ?share=")

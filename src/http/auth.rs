@@ -9,8 +9,8 @@
 //!    the response with an error. A client without a key or an upload link cannot reach any route that changes
 //!    something.
 
+mod cookies;
 pub(crate) mod may;
-mod passes;
 mod watched;
 
 use std::ops::Range;
@@ -21,7 +21,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::link::{self, Token};
+use gossip_cdn_protocol::model::grant::link::{self, LinkCredential};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::headers::{entity_tag, etag_of};
@@ -153,7 +153,7 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
         None if status == StatusCode::NO_CONTENT && request.method() == Method::OPTIONS => {}
         None => *response = HttpResponse::from_error(problem(&Error::internal("the route declares no right"))),
     }
-    passes::set_cookie(request, response);
+    cookies::set_cookie(request, response);
     if status == StatusCode::PRECONDITION_FAILED && !may_read_target(request) {
         // The entity tag is the hash of the content.
         response.headers_mut().remove(header::ETAG);
@@ -191,7 +191,7 @@ fn link_token(request: &HttpRequest) -> Option<&str> {
 }
 
 /// The shared link in the request's URL, whether or not it is valid, and even if the request does not need it.
-pub(crate) fn carried_link(request: &HttpRequest) -> Option<Token> {
+pub(crate) fn carried_link(request: &HttpRequest) -> Option<LinkCredential> {
     link_token(request)?.parse().ok()
 }
 
@@ -232,11 +232,11 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
     if let Some(token) = link_token(request).filter(|_| is_upload || !service.allows(&principal, Right::Read, wanted)) {
         let freshness = if accepts_stale(request) { Freshness::stale() } else { Freshness::latest() };
         principal =
-            service.authenticate_link(&LinkVisit { token, password, pass: passes::sent(request), sender }, resource, &freshness).await?;
+            service.authenticate_link(&LinkVisit { token, password, proof: cookies::sent(request), sender }, resource, &freshness).await?;
         if matches!(principal, Principal::Link(_)) {
             request.extensions_mut().insert(Rc::new(freshness));
             if password.is_some() {
-                passes::issue(request, service);
+                cookies::issue(request, service);
             }
         }
     } else if let Resource::Blob(blob) = resource

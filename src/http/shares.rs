@@ -6,7 +6,7 @@ use std::fmt::Display;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
-use gossip_cdn_protocol::model::grant::link::{Creator, PARAMETER, Token};
+use gossip_cdn_protocol::model::grant::link::{Creator, LinkCredential, PARAMETER};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{BlobId, WallTime};
@@ -152,11 +152,11 @@ pub(crate) async fn unshare(
     let incomplete =
         |_| Error::Invalid("bad-link", "This is not the token of a shared link. Check that you have copied all of it.".to_owned());
     match token.parse().map_err(incomplete)? {
-        Token::Signed(token) => {
+        LinkCredential::Signed(token) => {
             note(&request, |details| details.change = Some(format!("link {}", token.id())));
             service.revoke_signed_link(&principal, &token).await?;
         }
-        Token::Stored(secret) => {
+        LinkCredential::Stored(secret) => {
             note(&request, |details| details.change = Some(format!("link {}", secret.id())));
             service.revoke_link(&principal, secret.id()).await?;
         }

@@ -45,8 +45,8 @@ export const links = {
 };
 
 export const space = {
-  lead: 'The sizes of the files, before they are compressed and copied to other nodes.', none: 'Nothing is stored here.',
-  heads: ['Files', 'Current', 'Earlier versions', 'Unfinished uploads'], share: (name) => `The share of ${name}`,
+  lead: 'The sizes of current files, earlier versions and unfinished uploads, before they are compressed and copied.', none: 'Nothing is stored here.',
+  heads: ['Files', 'Current', 'Versions', 'Uploads'], share: (name) => `The share of ${name}`,
   direct: 'In no subfolder', total: 'Total', counting: 'Counting…', all: 'All buckets',
   cache: (bytes) => `This node also caches ${size(bytes)}, while it has room.`,
 };

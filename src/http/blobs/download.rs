@@ -21,7 +21,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data, Path, Query};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_protocol::model::grant::link::Token;
+use gossip_cdn_protocol::model::grant::link::LinkCredential;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
 use gossip_cdn_schema::links::{is_payload, link};
 use gossip_cdn_schema::preconditions::{ReadOutcome, last_modified};
@@ -290,8 +290,8 @@ fn protect_link<'a>(request: &HttpRequest, subject: Subject<'a>) -> Subject<'a> 
     let Some(link) = carried_link(request) else { return subject };
     let media_type = &subject.payload.media_type;
     let opens_one_file = match link {
-        Token::Signed(link) => link.claims.folder.is_none(),
-        Token::Stored(_) => principal(request).link().is_some_and(|link| matches!(link.shared, Shared::Blob(_))),
+        LinkCredential::Signed(link) => link.claims.folder.is_none(),
+        LinkCredential::Stored(_) => principal(request).link().is_some_and(|link| matches!(link.shared, Shared::Blob(_))),
     };
     // A PDF can have scripts and links. That is harmless only if the shared link opens nothing but this file.
     let may_open = disposition::is_passive(media_type, subject.in_browser) && (opens_one_file || !disposition::is_pdf(media_type));

@@ -69,14 +69,14 @@ pub struct SignedLink {
 
 /// The value of [`PARAMETER`]. The two kinds differ in their length.
 #[derive(Clone, Copy)]
-pub enum Token {
+pub enum LinkCredential {
     /// It carries its own proof.
     Signed(SignedLink),
     /// It leads to a record.
     Stored(LinkSecret),
 }
 
-impl FromStr for Token {
+impl FromStr for LinkCredential {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {

@@ -13,7 +13,7 @@ mod uploads;
 
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
-use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, SignedLink, Token};
+use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, LinkCredential, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::{Invalid, NEVER};
 use gossip_cdn_protocol::model::object::{Object, ObjectError};
@@ -36,8 +36,8 @@ pub struct LinkVisit<'a> {
     pub token: &'a str,
     /// The link's password.
     pub password: Option<&'a str>,
-    /// The pass that the client has got for that password earlier.
-    pub pass: Option<&'a str>,
+    /// The proof that the client has got for that password earlier.
+    pub proof: Option<&'a str>,
     /// Where the request comes from.
     pub sender: Sender,
 }
@@ -80,8 +80,8 @@ impl Service {
         freshness: &Freshness,
     ) -> Result<Principal, Error> {
         let verdict = match visit.token.parse() {
-            Ok(Token::Signed(token)) => self.verify_signed_link(token, resource, freshness).await,
-            Ok(Token::Stored(secret)) => self.verify_stored_link(secret, visit, resource, freshness).await,
+            Ok(LinkCredential::Signed(token)) => self.verify_signed_link(token, resource, freshness).await,
+            Ok(LinkCredential::Stored(secret)) => self.verify_stored_link(secret, visit, resource, freshness).await,
             Err(why) => Err(Denial::Link(why).into()),
         };
         let Err(Error::Denied(denial)) = verdict else { return verdict };

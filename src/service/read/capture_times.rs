@@ -26,7 +26,7 @@ const MAX_BOXES: usize = 8;
 /// How many files are read at once.
 const AT_ONCE: usize = 8;
 /// How long an album waits for its times. The next request goes on with the rest.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// The seconds from 1904, when the time of movies begins, to 1970.
 const MOVIE_EPOCH: u64 = 2_082_844_800;
 
@@ -55,7 +55,7 @@ impl Service {
         let reading = stream::iter(files.iter().zip(&mut times)).for_each_concurrent(AT_ONCE, |(blob, time)| async move {
             *time = self.capture_time(reader, *blob).await.ok().flatten();
         });
-        timeout(PATIENCE, Box::pin(reading)).await.ok();
+        timeout(TIME_LIMIT, Box::pin(reading)).await.ok();
         in_utc(&times)
     }
 

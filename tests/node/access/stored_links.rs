@@ -85,7 +85,7 @@ fn a_link_gives_no_right_that_its_creator_lacks() {
 fn an_upload_link_replaces_nothing_and_reveals_nothing() {
     let node = filled(Node::locked());
     let ((query, _), guid) = (create(&node, ROOT, json!({"quota": 1 << 20})), node.guid_of("/app/in/private.txt"));
-    let sent = node.put(&format!("/app/in/private.txt{query}"), b"theirs");
+    let sent = node.put_with(&format!("/app/in/private.txt{query}"), &[("cache-control", "no-cache")], b"theirs");
     assert!(sent.status == 201 && sent.text().starts_with("private-"));
     assert_eq!(Vec::from_iter(keys(&node).iter().map(|key| node.read(&format!("/app/{key}")).text())), ["theirs", "mine"]);
     assert!(node.put(&format!("/app/in/free.txt{query}"), b"x").text().starts_with("free-"), "a free name is treated like a taken one");
@@ -102,7 +102,7 @@ fn an_upload_link_replaces_nothing_and_reveals_nothing() {
     for header in [
         ("if-match", "*"),
         ("if-none-match", "*"),
-        ("cache-control", "public"),
+        ("content-disposition", "inline"),
         ("x-amz-acl", "public-read"),
         ("x-amz-copy-source", "/app/in/private.txt"),
     ] {

@@ -128,10 +128,10 @@ impl Service {
         }
     }
 
-    /// The pass that stands in for a link's password; `None` if it has none. Only a client that has proved the password
+    /// The proof that stands in for a link's password; `None` if it has none. Only a client that has proved the password
     /// may get it.
-    pub fn link_pass(&self, secret: LinkSecret) -> Option<Secret> {
-        Some(pass_of(secret, &self.stored_link(secret.id()).ok()?.ok()?.password?))
+    pub fn password_proof(&self, secret: LinkSecret) -> Option<Secret> {
+        Some(proof_of(secret, &self.stored_link(secret.id()).ok()?.ok()?.password?))
     }
 
     pub(super) async fn verify_stored_link(
@@ -242,7 +242,7 @@ impl Service {
     }
 
     async fn check_password(&self, secret: LinkSecret, hash: &Secret, visit: &LinkVisit<'_>) -> Result<(), Denial> {
-        if visit.pass.is_some_and(|pass| pass_of(secret, hash).matches(pass)) {
+        if visit.proof.is_some_and(|proof| proof_of(secret, hash).matches(proof)) {
             return Ok(());
         }
         let given = with_secret(secret, visit.password.ok_or(Denial::LinkPassword)?);
@@ -259,6 +259,6 @@ fn with_secret(secret: LinkSecret, password: &str) -> String {
     format!("{secret} {password}")
 }
 
-fn pass_of(secret: LinkSecret, hash: &Secret) -> Secret {
-    Secret::new(ContentHash(blake3::derive_key("gossip-cdn link pass 1", with_secret(secret, hash.reveal()).as_bytes())).to_string())
+fn proof_of(secret: LinkSecret, hash: &Secret) -> Secret {
+    Secret::new(ContentHash(blake3::derive_key("gossip-cdn link proof 1", with_secret(secret, hash.reveal()).as_bytes())).to_string())
 }

@@ -71,6 +71,8 @@ impl Service {
         let access = author.link().filter(|link| link.shared.opens(Resource::Object(self.buckets.owner, &object.bucket, &object.key)));
         let id = access.and_then(|link| link.uploads).ok_or_else(|| author.refusal(Right::Create))?;
         self.settings.unconfirmed.check()?;
+        // A browser whose cache is off adds this. It is then meant for the request, and not for the file.
+        object.headers.remove("cache-control");
         if let Some(name) = object.headers.keys().find(|name| !THUMBNAIL_HEADERS.contains(&name.as_str())) {
             return Err(Error::Invalid("bad-header", format!("An upload by a link cannot have the header {name}.")));
         }
