@@ -131,7 +131,7 @@ async fn share(screen: &Screen, ShareArgs { target, span, name, password, upload
     match &mut target {
         Target::Blob(blob) => request.blob = Some(blob.to_string()),
         Target::InBucket(path) => {
-            if upload.is_some() || path.is_only_folder(&client).await {
+            if upload.is_some() && path.file(&client).await.is_err() || path.is_only_folder(&client).await {
                 path.key = path.prefix();
             }
             (request.bucket, request.key) = (Some(path.bucket.clone()), Some(path.key.clone()));
@@ -140,13 +140,16 @@ async fn share(screen: &Screen, ShareArgs { target, span, name, password, upload
     let answer = create(&client, request, signed).await?;
     let link = for_others(printable(&answer.url), &printable(&answer.node));
     screen.show(&json!({ "id": answer.id, "url": link, "until": answer.until }), &link)?;
-    let action = match upload {
+    let action = match upload.map(|size| bytes(size.0)) {
         Some(size) if read => format!("shows the folder and takes uploads of {size}"),
         Some(size) => format!("shows nothing, and takes uploads of {size}"),
         None => "opens without a key".to_owned(),
     };
     let id = answer.id.as_deref().unwrap_or("LINK");
     screen.note(&printable(&format!("The link {action} until {}. To revoke it: gossip-cdn share revoke {id}", answer.until)));
+    if password {
+        screen.note("It needs the password. Send that separately.");
+    }
     if upload.is_none() && is_empty_folder(&client, &target).await {
         screen.note("The folder has no files, so the link shows nothing yet. If you expected some, check its name with `gossip-cdn ls`.");
     }

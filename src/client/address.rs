@@ -127,8 +127,9 @@ impl FromStr for BlobName {
         let (node, path) = split_link(text);
         match keys::split(path.split('?').next().unwrap_or_default()) {
             Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key { node: parse_node(node)?, path: path.to_owned() }),
-            Some(_) if path.ends_with('/') => {
-                Err("this link points to a folder; add ?zip to download all its files with curl or a browser".into())
+            Some(_) if path.ends_with('/') || path.contains("/?") => {
+                Err("this link points to a folder; add ?zip (or &zip after a query) to download all its files with curl or a browser"
+                    .into())
             }
             Some(_) | None => text.parse().map(Self::Id),
         }

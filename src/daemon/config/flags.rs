@@ -79,7 +79,7 @@ pub struct NodeArgs {
     /// service
     #[arg(long, env = "GOSSIP_CDN_ACME", value_parser = BoolishValueParser::new(), help_heading = "HTTPS")]
     pub(super) acme: bool,
-    /// The same, and also for this host name of the node itself; may be given several times
+    /// Obtain and renew a certificate for this host name of the node, and turn on --acme; may be given several times
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME", value_delimiter = ',', help_heading = "Common")]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) tls_name: Vec<String>,

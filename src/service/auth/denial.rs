@@ -18,6 +18,8 @@ pub enum Denial {
     Link(Invalid),
     /// The client's shared link has a password, and the client has sent none or a wrong one.
     LinkPassword,
+    /// The client's shared link is valid, but does not allow this.
+    BeyondLink,
     /// Too many wrong passwords have come from the client's address. It has to wait for that many seconds.
     TooManyGuesses(u32),
     /// The client's key lacks that right on the resource.
@@ -76,7 +78,8 @@ impl Denial {
                  replaced. Ask for a new one.",
             ),
             Self::Link(why) => describe_link(why),
-            Self::LinkPassword => unauthenticated("link-password", "This link needs its password. With curl, add -u :PASSWORD."),
+            Self::BeyondLink => unauthenticated("no-key-sent", "This link does not allow that. Ask its sender for one that does."),
+            Self::LinkPassword => unauthenticated("link-password", "The link's password is missing or wrong. With curl, add -u :PASSWORD."),
             Self::TooManyGuesses(seconds) => {
                 (ErrorKind::Throttled(seconds), "too-many-guesses", "Too many wrong passwords. Wait a minute.".to_owned())
             }

@@ -119,6 +119,7 @@ impl Principal {
     pub(crate) fn refusal(&self, right: Right) -> Denial {
         match self {
             Self::Rejected(denial) => *denial,
+            Self::Link(link) if link.creator.is_some() => Denial::BeyondLink,
             Self::Anonymous | Self::Link(_) => Denial::NoKey,
             Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => Denial::Lacks(right),
         }

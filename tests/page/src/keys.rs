@@ -192,7 +192,7 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     sign_in(&browser, &node.issue(&["read,delete:app/ada/"]), "");
     browser.says("h1", "Files / app / ada");
     shows_picture(&browser, ".tiles img");
-    assert_eq!(texts(&browser, "nav a, .actions :is(button, label, summary)"), json!(["Files", "Share", "More"]));
+    assert_eq!(texts(&browser, "nav a, .actions :is(button, label, summary)"), json!(["Files", "Links", "Share", "More"]));
     browser.js("document.querySelector('.tiles a').click()", vec![]);
     shows_picture(&browser, "img.preview");
     assert_eq!(texts(&browser, ".title + .row :is(a, button, label)"), json!(["Share", "Open", "Download", "Delete"]));
@@ -214,7 +214,7 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     let file = tempfile::NamedTempFile::new().unwrap();
     browser.type_into("#files", file.path().to_str().unwrap());
     browser.says(".result", "link expires");
-    assert_eq!(texts(&browser, "nav a, h2"), json!(["Files", "Uploads", "Buckets"]));
+    assert_eq!(texts(&browser, "nav a, h2"), json!(["Files", "Links", "Uploads", "Buckets"]));
 
     switch_to(&["read"]);
     browser.says("main", "Only a key with the admin right sees the traffic");
