@@ -37,7 +37,10 @@ fn a_node_killed_in_the_middle_of_500_writes_has_every_acknowledged_one() {
                 }
             });
         }
-        eventually("half of the writes are done", || acknowledged.lock().unwrap().len() >= 250);
+        // The wait is for progress, so that a busy machine need not reach any rate.
+        for done in 1..=250 {
+            eventually("another write is done", || acknowledged.lock().unwrap().len() >= done);
+        }
         network.nodes[0].server.signal("KILL");
     });
     network.nodes[0].server.kill();
