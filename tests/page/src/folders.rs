@@ -49,7 +49,7 @@ fn files_go_into_the_folder_shown_and_replace_nothing_unasked() {
     ["trip/day/a.txt", "trip/.env"].iter().for_each(|name| std::fs::write(folder.path().join(name), "x").unwrap());
     browser.type_into("#folder", folder.path().join("trip").to_str().unwrap());
     browser.says("#toasts", "Left out 1 hidden file");
-    holds(&node, &["50% #1/", "50% #1/private.txt", "50% #1/trip/day/a.txt"]);
+    holds(&node, &["50% #1/", "50% #1/private (2).txt", "50% #1/private.txt", "50% #1/trip/day/a.txt"]);
 }
 
 #[test]

@@ -81,11 +81,14 @@ fn a_guest_enters_a_password_and_adds_photos_until_the_link_is_revoked_from_the_
     check(&guest, "main", "The password is wrong");
     guest.type_into("input", "sésame\u{e007}");
     check(&guest, "main", "Add files");
-    guest.js_later(PHOTOS);
+    // Enlarged, so few pixels compress about as well as a real photo.
+    guest.js_later(&PHOTOS.replace("00", "0"));
     drop_files(&guest, "photos");
     check(&guest, ".title", "4 files");
     assert_eq!(node.read("/photos/trip/a.png").text(), "mine");
-    assert!(node.read("/photos/trip/b.png?thumbnail").body.len() > 5700, "the thumbnail takes several headers");
+    let thumbnail = node.read("/photos/trip/b.png?thumbnail");
+    assert_eq!(thumbnail.header("content-type"), "image/webp");
+    assert!(thumbnail.body.len() > 5700, "{} bytes take only one header", thumbnail.body.len());
 
     owner.press("Close");
     owner.press_in_menu("What uses the space");

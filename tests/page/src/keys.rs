@@ -113,7 +113,7 @@ fn uploads_and_shares_a_blob(browser: &Browser, node: &Node) {
     browser.press("Create link");
     shows_picture(browser, "dialog .qr");
     assert_eq!(send("GET", &link_in(browser, node, "dialog .link"), &[], None).text(), PICTURE);
-    assert_eq!(requests(browser, "it.name.endsWith('&seconds=604800')").len(), 1);
+    assert_eq!(minutes_of_newest_link(browser, node), 7 * 24 * 60);
     browser.press("Close");
 
     node.write("/open.txt?public", b"for everybody");
@@ -139,11 +139,7 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
     browser.js("[...document.querySelectorAll('dialog select')].at(-1).value = 3600", vec![]);
     browser.press("Create link");
     shows_picture(browser, "dialog .qr");
-    let listed = node.read("/-/links").json()["links"][0].clone();
-    assert_eq!(
-        browser.js("return Math.round((Date.parse(arguments[0].until) - Date.parse(arguments[0].created)) / 60000)", vec![listed]),
-        60
-    );
+    assert_eq!(minutes_of_newest_link(browser, node), 60);
     let link = link_in(browser, node, "dialog .link");
     assert_eq!(violations(browser, &rules()), [""; 0]);
     assert!(send("GET", &link, &[], None).text().contains("b.svg"));
@@ -266,4 +262,10 @@ fn an_open_node_that_other_machines_can_reach_shows_a_warning() {
     );
     browser.eventually("the warning is shown", "document.querySelector('#exposed').checkVisibility()");
     assert_eq!(violations(&browser, &rules()), [""; 0]);
+}
+
+/// For how long the newest stored link is valid.
+fn minutes_of_newest_link(browser: &Browser, node: &Node) -> Value {
+    let link = node.read("/-/links").json()["links"][0].clone();
+    browser.js("return Math.round((Date.parse(arguments[0].until) - Date.parse(arguments[0].created)) / 60000)", vec![link])
 }
