@@ -10,7 +10,8 @@
 //!    once, and then one of them every [`CHECK_INTERVAL`], or sooner if the calls of other members stop. A member that
 //!    reports a failed call to this node is asked at once.
 //! 3. A relay keeps its place while it is down, unless another candidate can replace it. It loses its place if it lives,
-//!    but this node can no longer connect to it.
+//!    but this node can no longer connect to it, or if a callback shows that the obstacle is gone. That of a hidden
+//!    neighbour, which may be behind the same router, shows nothing.
 //! 4. Only a trusted witness can make this node count as unreachable. A guest can at most become one of its relays.
 //! 5. The periodic work depends on [`MAX_WITNESSES`], and not on the number of members.
 
@@ -175,6 +176,8 @@ impl Callbacks {
         let Some(witness) = self.witnesses.get_mut(&by) else { return };
         if std::mem::take(witness).is_blocked() {
             self.witnesses.values_mut().for_each(|other| other.due = now);
+        } else if members.is_hidden(by) {
+            return;
         }
         // A witness that is down cannot take its word back. It is asked again when it returns.
         self.witnesses.retain(|id, _| members.is_live(*id));
@@ -196,8 +199,10 @@ impl Callbacks {
     }
 
     /// A witness has not answered. `is_busy` says that it is worth asking again soon.
-    pub(crate) fn on_no_answer(&mut self, by: NodeId, is_busy: bool, now: Instant) {
+    pub(crate) fn on_no_answer(&mut self, by: NodeId, is_busy: bool, members: &Membership, now: Instant) {
+        let is_down = members.member(by).is_some_and(|member| member.state != MemberState::Alive);
         match self.witnesses.get_mut(&by) {
+            Some(witness) if is_down && witness.is_blocked() => (witness.is_asked, witness.due) = (false, now + RETRY),
             Some(witness) if is_busy && witness.misses == 0 || witness.silences + 1 >= MAX_SILENCES => drop(self.witnesses.remove(&by)),
             Some(witness) => {
                 witness.silences += u32::from(!is_busy);
@@ -353,6 +358,17 @@ mod tests {
         assert!(callbacks.choose_relays(&members) && !callbacks.relays().contains(&id(2)));
         members.merge(vec![member(3, 1, MemberState::Dead)], START);
         assert!(!callbacks.choose_relays(&members));
+    }
+
+    #[test]
+    fn a_silent_relay_loses_its_place_only_if_it_is_known_to_live() {
+        for (state, stays) in [(MemberState::Suspect, true), (MemberState::Alive, false)] {
+            let mut members = network(2..3);
+            let mut callbacks = hidden_from(2..3, &members);
+            members.merge(vec![member(2, 1, state)], START);
+            (0..MAX_SILENCES).for_each(|_| callbacks.on_no_answer(id(2), false, &members, START));
+            assert_eq!(!callbacks.choose_relays(&members), stays, "{state:?}");
+        }
     }
 
     #[test]

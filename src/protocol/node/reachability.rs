@@ -51,7 +51,7 @@ impl<S: Store> Node<S> {
 
     fn ask_for_callback(&mut self, now: Now, witness: NodeId, out: &mut Outbox) {
         let Some(target) = self.membership.target(witness).filter(|_| !self.leaving) else {
-            return self.callbacks.on_no_answer(witness, false, now.instant);
+            return self.callbacks.on_no_answer(witness, false, &self.membership, now.instant);
         };
         self.call(target, Request::Callback(self.own_probe()), Purpose::Witness(witness), out);
     }
@@ -66,7 +66,7 @@ impl<S: Store> Node<S> {
             Ok(true) => self.callbacks.on_success(witness, &self.membership, now.instant),
             Ok(false) if self.callbacks.on_miss(witness, now.instant) => self.ask_for_callback(now, witness, out),
             Ok(false) => {}
-            Err(error) => self.callbacks.on_no_answer(witness, error == CallError::Busy, now.instant),
+            Err(error) => self.callbacks.on_no_answer(witness, error == CallError::Busy, &self.membership, now.instant),
         }
         self.choose_relays(out);
     }

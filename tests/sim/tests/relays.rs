@@ -58,6 +58,18 @@ fn hidden_nodes_take_two_relays_and_survive_the_loss_of_one() {
 }
 
 #[test]
+fn neighbours_that_call_each_other_keep_their_relay_while_it_is_down() {
+    let mut world = network(3, [], |world| {
+        world.close();
+        world.hide(1, [2]);
+        world.hide(2, [1]);
+    });
+    world.crash(0, Unsynced::KeepAll);
+    world.run_for(2 * CHECK_INTERVAL);
+    assert_eq!([relays(&world, 1), relays(&world, 2)], [[0], [0]]);
+}
+
+#[test]
 fn a_relay_with_a_new_key_still_calls_its_hidden_nodes() {
     let mut world = network(3, 1..3, World::close);
     world.crash(0, Unsynced::KeepAll);
