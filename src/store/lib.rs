@@ -504,6 +504,11 @@ impl Store {
         pin
     }
 
+    /// The same, but the copy may become cache. It is not evicted.
+    pub fn pin_as_cache(&self, hash: ContentHash) -> Pin {
+        self.pin(hash).into_cache_pin()
+    }
+
     /// Pins a payload for a reader who will open it later. Never blocks, so a collection under way still removes it.
     pub fn pin_for_reader(&self, hash: ContentHash) -> Pin {
         Pin::new(&self.shared, hash)

@@ -85,7 +85,7 @@ impl KeptFiles {
             let Some(payload) = record.winner().and_then(|winner| winner.content.payload()) else { continue };
             bytes = bytes.saturating_add(payload.size);
             for block in payload.blocks() {
-                kept._pins.push(store.pin(block.hash));
+                kept._pins.push(store.pin_as_cache(block.hash));
                 if store.payload(block.hash)?.is_none() {
                     kept.missing.push(Missing::new(block, store.key(blob)));
                 }

@@ -12,6 +12,7 @@
 //!    the bytes and the reference into one commit. Without such a reference, the bytes are discarded when the last pin
 //!    is dropped.
 //! 5. During a [`Pause`], every payload counts as pinned.
+//! 6. A *cache pin* lets its payload be handed off. It may last for months, and must not hold up a drain.
 //!
 //! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
 
@@ -36,6 +37,8 @@ const WAITING_BYTES: usize = 16 << 20;
 struct PinState {
     /// How many pins a payload has. Payloads without pins are absent.
     counts: BTreeMap<ContentHash, usize>,
+    /// How many of those are cache pins.
+    cache_counts: BTreeMap<ContentHash, usize>,
     /// Payloads that are being collected.
     condemned: BTreeSet<ContentHash>,
     /// Unclaimed payloads that are here only because they are pinned.
@@ -121,6 +124,12 @@ impl Pins {
 
     pub(crate) fn is_pinned(&self, hash: ContentHash) -> bool {
         self.state.lock().counts.contains_key(&hash)
+    }
+
+    /// Whether the payload has other pins than cache pins.
+    pub(crate) fn forbid_handoff(&self, hash: ContentHash) -> bool {
+        let state = self.state.lock();
+        state.counts.get(&hash) > state.cache_counts.get(&hash)
     }
 
     pub(crate) fn is_condemned(&self, hash: ContentHash) -> bool {
@@ -234,6 +243,7 @@ impl Drop for Pause<'_> {
 pub struct Pin {
     shared: Arc<Shared>,
     hash: ContentHash,
+    is_cache_pin: bool,
     /// The space of an upload, until its row counts it.
     _booking: Option<Booking>,
 }
@@ -241,7 +251,14 @@ pub struct Pin {
 impl Pin {
     pub(crate) fn new(shared: &Arc<Shared>, hash: ContentHash) -> Self {
         *shared.pins.state.lock().counts.entry(hash).or_default() += 1;
-        Self { shared: Arc::clone(shared), hash, _booking: None }
+        Self { shared: Arc::clone(shared), hash, is_cache_pin: false, _booking: None }
+    }
+
+    /// Turns an ordinary pin into a cache pin.
+    pub(crate) fn into_cache_pin(mut self) -> Self {
+        *self.shared.pins.state.lock().cache_counts.entry(self.hash).or_default() += 1;
+        self.is_cache_pin = true;
+        self
     }
 
     pub(crate) fn with(mut self, booking: Booking) -> Self {
@@ -253,6 +270,11 @@ impl Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         let mut state = self.shared.pins.state.lock();
+        if self.is_cache_pin
+            && let Some(count @ 2..) = state.cache_counts.remove(&self.hash)
+        {
+            state.cache_counts.insert(self.hash, count - 1);
+        }
         let Some(count) = state.counts.get_mut(&self.hash) else { return };
         *count -= 1;
         if *count > 0 {

@@ -134,3 +134,16 @@ fn a_node_that_is_cut_off_serves_every_page_although_it_keeps_only_some_copies()
     alone.restart();
     assert!((1..=30).all(|number| visit(alone, &format!("/{number}")).text() == page(number)));
 }
+
+#[test]
+fn a_node_that_serves_a_release_can_be_drained() {
+    let founder = Node::locked();
+    let member = founder.add_member(&[]);
+    eventually("the member is ready", || alive(&founder) == 2 && member.get("/readyz").status == 200);
+    build(1).publish(&founder, &[]).expect(0);
+    eventually("it keeps the release", || member.placement("kept") == founder.placement("kept"));
+    crate::access::closed::run(&founder, &["settings", "copies=1"]);
+    assert_eq!(member.as_admin("POST", "/-/placement?drain=true").status, 200);
+    eventually("it keeps nothing", || member.placement("kept") == 0);
+    assert_eq!(visit(&member, "/").text(), "/1.js");
+}

@@ -15,7 +15,8 @@ impl Batch<'_> {
         match change {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
             KeepingChange::HandOff(piece, names) => {
-                if self.references(hash)?.allow_handoff(piece, names, self.rows.names(hash)?) {
+                let references = retention::References { is_in_use: self.pins.forbid_handoff(hash), ..self.references(hash)? };
+                if references.allow_handoff(piece, names, self.rows.names(hash)?) {
                     match piece {
                         Piece::Whole => self.let_go(hash)?,
                         Piece::Shard(shard) => self.unlist_shard(hash, shard)?,
@@ -155,6 +156,20 @@ mod tests {
         assert_eq!((is_kept(&fixture), fixture.store.usage().cached_bytes), (false, 5));
         name(&fixture, 3).await;
         assert_eq!((is_kept(&fixture), fixture.store.usage().cached_bytes), (true, 0));
+    }
+
+    #[tokio::test]
+    async fn cache_pins_do_not_hold_up_a_handoff() {
+        let (fixture, hash) = (Fixture::new(), ContentHash::of(BYTES));
+        let stored = fixture.upload(BYTES).await;
+        name(&fixture, 1).await;
+        let _lasting = fixture.store.pin_as_cache(hash);
+        drop(fixture.store.pin_as_cache(hash));
+        change(&fixture, letting_go(&fixture)).await;
+        assert!(is_kept(&fixture), "the upload has pinned it too");
+        drop(stored);
+        change(&fixture, letting_go(&fixture)).await;
+        assert!(!is_kept(&fixture));
     }
 
     #[tokio::test]
