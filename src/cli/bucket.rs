@@ -179,8 +179,21 @@ impl KeyRef {
 
     /// Whether a folder has this name, and no file. False if the client may not list it.
     pub(super) async fn is_only_folder(&self, client: &Client) -> bool {
-        let has_files = matches!(self.pages(true).next(client).await, Ok(Some(page)) if !page.read.objects.is_empty());
-        has_files && matches!(self.file(client).await, Err(CommandError::NotFound(_) | CommandError::Usage(_)))
+        self.has_files(client).await
+            && matches!(self.file(client).await, Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)))
+    }
+
+    /// Fails if both a file and a folder have this name. A repeated command would take the file after the folder.
+    pub(super) async fn refuse_ambiguity(&self, client: &Client) -> Result<(), CommandError> {
+        if self.key != self.prefix() && self.file(client).await.is_ok() && self.has_files(client).await {
+            let advice = "add a slash for the folder, or leave out -r for the file";
+            return Err(CommandError::Usage(printable(&format!("{self} is both a file and a folder; {advice}"))));
+        }
+        Ok(())
+    }
+
+    async fn has_files(&self, client: &Client) -> bool {
+        matches!(self.pages(true).next(client).await, Ok(Some(page)) if !page.read.objects.is_empty())
     }
 
     /// The error for a name that no file has.

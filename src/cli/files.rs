@@ -2,6 +2,7 @@
 //!
 //! 1. A folder is the keys that begin with its name and a slash. So `a` never includes `ab`.
 //! 2. A command changes a whole folder only with `-r`, and says how much it has changed, even after an error.
+//! 3. A link to another network never stands for the file of that name in this one.
 
 pub(crate) mod copy;
 pub(crate) mod inspect;
@@ -12,16 +13,18 @@ pub(crate) mod space;
 use std::fmt;
 use std::str::FromStr;
 
+use awc::http::Method;
 use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse};
 use gossip_cdn_schema::plural::counted;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::address::BlobName;
+use crate::address::{BlobName, BlobRef};
 use crate::bucket::KeyRef;
 use crate::client::{Client, with_query};
 use crate::error::CommandError;
-use crate::screen::{Screen, bytes};
+use crate::remote::header;
+use crate::screen::{Screen, bytes, printable};
 
 /// Entries requested at a time: the most that a node gives.
 pub(crate) const PAGE: u32 = 1000;
@@ -49,6 +52,31 @@ impl FromStr for Operand {
             Ok(blob) if first.is_empty() => Ok(Self::Blob(blob)),
             Ok(_) | Err(_) => text.parse().map(Self::Path),
         }
+    }
+}
+
+/// Finds a blob in the client's network. Paths, and the ids that follow from them, are the same in every network. So the
+/// node in such a link must have the same version there as the client's node.
+async fn resolve_here(client: &Client, name: &BlobName) -> Result<BlobRef, CommandError> {
+    let blob = client.resolve(name).await?;
+    let (linked, by_id) = (client.of(&blob), format!("/blobs/{}", blob.id));
+    let path = match name {
+        _ if linked.node == client.node => return Ok(blob),
+        BlobName::Id(_) if !blob.id.is_of_key() => return Ok(blob),
+        BlobName::Id(_) => &by_id,
+        BlobName::Key { path, .. } => path.split('?').next().unwrap_or(path),
+    };
+    let version_at = async |client: &Client| {
+        let answer = client.answer(client.read(path).method(Method::HEAD).send()).await?;
+        let is_that_blob = header(&answer, "blob") == Some(&blob.id.to_string());
+        Ok::<_, CommandError>(header(&answer, "version").filter(|_| is_that_blob).map(str::to_owned))
+    };
+    match version_at(client).await? {
+        ours @ Some(_) if ours == version_at(&linked).await? => Ok(blob),
+        Some(_) | None => Err(CommandError::Usage(printable(&format!(
+            "{} does not show the same file as {}; name your own file as BUCKET/PATH, or download the link with `gossip-cdn get`",
+            linked.node, client.node
+        )))),
     }
 }
 

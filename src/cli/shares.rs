@@ -85,6 +85,9 @@ enum Target {
 
 /// The host in a link is ignored, because the command's own node creates the new link.
 fn target(text: &str) -> Result<Target, String> {
+    if text.contains("://") && text.split(['?', '&']).any(|parameter| parameter.starts_with("version=")) {
+        return Err("a link shows the current version of its file; remove ?version=, or upload that version under another name".into());
+    }
     let path = split_link(text).1.split('?').next().filter(|_| text.contains("://"));
     if let Some((None, bucket, key)) = path.and_then(keys::split) {
         return format!("{bucket}/{}", percent_decode_str(key).decode_utf8_lossy()).parse().map(Target::InBucket);
@@ -205,7 +208,7 @@ async fn revoke(screen: &Screen, RevokeArgs { route, connection }: RevokeArgs) -
     let client = connection.admin().await?;
     client.perform(Method::DELETE, &route).await?;
     screen.note("The link is revoked. Other links to the same file or folder still work.");
-    Ok(Tally::default())
+    screen.show(&json!({ "revoked": true }), "").map(|()| Tally::default())
 }
 
 /// Moves a link that works only on this machine to the address that the node offers, if other machines can use that.

@@ -190,7 +190,11 @@ async fn find_shared(request: &HttpRequest, service: &Service, query: &ShareQuer
     }
     let path = path_to(service, &shared).await?;
     note(request, |details| details.subject = Some(path.clone()));
-    Ok(Shareable { shared, path, is_private: !service.allows(&Principal::Anonymous, Right::Read, resource) })
+    let has_public_files = match &shared {
+        Shared::Folder { bucket, prefix } => service.buckets.bucket(bucket)?.is_some_and(|bucket| bucket.config.is_public_key(prefix)),
+        Shared::Blob(_) => false,
+    };
+    Ok(Shareable { shared, path, is_private: !has_public_files && !service.allows(&Principal::Anonymous, Right::Read, resource) })
 }
 
 fn url_of(request: &HttpRequest, service: &Service, path: &str, token: impl Display) -> String {
@@ -231,6 +235,10 @@ async fn path_to(service: &Service, shared: &Shared) -> Result<String, Error> {
         let no_object = "There is no such object. To share a folder, end its name with a slash.";
         if blob.is_of_key() { Error::NotFound("unknown-key", no_object.to_owned()) } else { Error::UnknownBlob }
     })?;
+    if winner.object().is_some_and(|object| object.is_archived) {
+        let why = "This is an earlier version, but a link shows the current one. Upload it under another name, and share that.";
+        return Err(Error::Conflict("earlier-version", why.to_owned()));
+    }
     // A version that lost against a delete can still be read.
     record.versions().iter().find_map(|version| version.content.payload()).ok_or(Error::Deleted(winner.id()))?;
     Ok(link_of("", blob, winner.content.payload()))

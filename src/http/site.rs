@@ -104,7 +104,7 @@ async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, 
     if is_miss && service.barriers.after_miss(&auth::freshness(request), path.resource()).await? {
         (exists, has_index) = look()?;
     }
-    if !exists && !auth::principal(request).has_upload_link() {
+    if !exists && auth::principal(request).link().is_none() {
         Err(Error::UnknownBlob)
     } else if path.key.is_empty() && !request.path().ends_with('/') {
         Ok(add_slash(request))

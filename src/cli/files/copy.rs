@@ -18,7 +18,7 @@ use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_schema::keys::{base_name, is_folder, path_of};
 use serde_json::json;
 
-use super::{AT_ONCE, Amount, Operand, announce};
+use super::{AT_ONCE, Amount, Operand, announce, resolve_here};
 use crate::address::BlobName;
 use crate::bucket::KeyRef;
 use crate::client::{Client, collect};
@@ -137,6 +137,7 @@ async fn plan_file(client: &Client, file: &KeyRef, destination: &KeyRef) -> Resu
 }
 
 async fn plan_folder(client: &Client, folder: &KeyRef, destination: &KeyRef) -> Result<Vec<Step>, CommandError> {
+    folder.refuse_ambiguity(client).await?;
     let (mut pages, prefix, mut steps) = (folder.pages(true), folder.prefix(), Vec::new());
     let to =
         |key: &str| KeyRef { bucket: destination.bucket.clone(), key: destination.prefix() + key.strip_prefix(&prefix).unwrap_or(key) };
@@ -153,7 +154,7 @@ async fn plan_folder(client: &Client, folder: &KeyRef, destination: &KeyRef) -> 
 }
 
 async fn plan_blob(client: &Client, name: &BlobName, destination: &KeyRef) -> Result<Vec<Step>, CommandError> {
-    let blob = client.resolve(name).await?;
+    let blob = resolve_here(client, name).await?;
     let Versions { winner, versions, .. } = client.json(&format!("/blobs/{}/versions", blob.id)).await?;
     let version = versions.into_iter().find(|version| version.version == winner && version.size.is_some());
     let version = version.ok_or_else(|| CommandError::NotFound(format!("{} is deleted", blob.id)))?;

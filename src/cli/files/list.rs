@@ -94,7 +94,11 @@ pub(crate) async fn run(screen: &Screen, LsArgs { path, recursive, versions, sta
 
 async fn list_versions(screen: &Screen, client: &Client, path: &KeyRef) -> Result<(), CommandError> {
     let mut versions = Vec::new();
-    for_each_version(client, &path.bucket, &path.key, |version| versions.push(version)).await?;
+    match for_each_version(client, &path.bucket, &path.key, |version| versions.push(version)).await {
+        // The key may be limited to that folder.
+        Err(CommandError::Denied(_)) => for_each_version(client, &path.bucket, &path.prefix(), |version| versions.push(version)).await?,
+        result => result?,
+    }
     versions.retain(|version| version.key == path.key || version.key.starts_with(&path.prefix()));
     if versions.is_empty() && !path.key.is_empty() {
         return Err(path.explain_absence(client).await);

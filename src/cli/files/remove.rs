@@ -9,7 +9,7 @@ use gossip_cdn_schema::buckets::ObjectResponse;
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::json;
 
-use super::{AT_ONCE, Amount, Operand, announce};
+use super::{AT_ONCE, Amount, Operand, announce, resolve_here};
 use crate::address::BlobRef;
 use crate::bucket::KeyRef;
 use crate::client::Client;
@@ -45,7 +45,7 @@ async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: 
     let path = match operand {
         Operand::Path(path) => path,
         Operand::Blob(name) => {
-            let BlobRef { id, version: None, .. } = client.resolve(name).await? else {
+            let BlobRef { id, version: None, .. } = resolve_here(client, name).await? else {
                 return Err(CommandError::Usage("this link names one version, but `rm` deletes the whole file; remove ?version=".into()));
             };
             let result = client.perform(if dry_run { Method::HEAD } else { Method::DELETE }, &format!("/blobs/{id}")).await;
@@ -53,8 +53,11 @@ async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: 
             return report(screen, &id, dry_run);
         }
     };
-    if recursive && (folder(screen, client, path, dry_run).await? > 0 || path.key.is_empty()) {
-        return Ok(());
+    if recursive {
+        path.refuse_ambiguity(client).await?;
+        if folder(screen, client, path, dry_run).await? > 0 || path.key.is_empty() {
+            return Ok(());
+        }
     }
     if is_folder(&path.key) {
         return Err(path.explain_absence(client).await);

@@ -68,6 +68,28 @@ fn a_link_is_short_is_listed_for_its_key_and_ends_at_once_on_all_nodes() {
 }
 
 #[test]
+fn a_link_that_would_not_do_what_it_says_is_refused() {
+    let node = filled(Node::locked());
+    run(at(&node), &["bucket", "public", "app/open/"]).expect(0);
+    request(&node, ROOT, json!({"key": "open/", "password": "sesame"})).problem(409);
+
+    run(at(&node), &["bucket", "set", "app", "--keep-versions", "30d"]).expect(0);
+    node.write("/app/in/private.txt", b"newer");
+    let earlier = node.read("/-/versions/app").json()["versions"][1]["id"].clone();
+    request(&node, ROOT, json!({"bucket": null, "key": null, "blob": earlier})).problem(409);
+    run(at(&node), &["share", &node.url("/app/in/private.txt?version=1")]).expect(2);
+}
+
+#[test]
+fn an_empty_folder_opens_and_an_upload_does_not_take_the_name_of_a_folder() {
+    let node = filled(Node::locked());
+    let (query, _) = create(&node, ROOT, json!({"key": "empty/"}));
+    assert_eq!(node.get(&format!("/app/empty/{query}")).status, 200);
+    let (query, _) = create(&node, ROOT, json!({"key": "", "quota": 99_999, "read": true}));
+    assert!(node.put(&format!("/app/in{query}"), b"a file").text().starts_with("in-"));
+}
+
+#[test]
 fn a_link_gives_no_right_that_its_creator_lacks() {
     let node = filled(Node::locked());
     let (reads, uploads, both) = (json!({}), json!({"quota": 9999}), json!({"quota": 9999, "read": true}));

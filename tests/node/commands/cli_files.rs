@@ -65,6 +65,34 @@ fn a_closed_pipe_does_not_stop_a_delete_and_the_link_of_one_version_deletes_noth
 }
 
 #[test]
+fn a_link_to_another_network_does_not_stand_for_the_file_of_that_name() {
+    let (node, stranger) = (filled(), filled());
+    let link = command(&stranger, "share files/c", 0).lines()[0].to_string();
+    let by_id = stranger.url(&format!("/blobs/{}", stranger.read("/files/c").header("blob")));
+    for line in [format!("rm {link}"), format!("rm {by_id}"), format!("cp {link} files/d"), format!("mv {link} files/d")] {
+        assert!(command(&node, &line, 2).said.contains("not show the same file"), "{line}");
+    }
+    let own = command(&node, "share files/ab", 0).lines()[0].replace("127.0.0.1", "localhost");
+    command(&node, &format!("rm {own}"), 0);
+    assert_eq!(names(&node, "ls -r files"), ["a/1", "a/b/2", "c"]);
+}
+
+#[test]
+fn a_folder_needs_its_slash_only_if_a_file_has_its_name() {
+    let node = filled();
+    let key = node.issue(&["read:files/a/"]);
+    for line in [&["share", "files/a"][..], &["ls", "--versions", "files/a"]] {
+        run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], line).expect(0);
+    }
+    node.write("/files/a", b"a file");
+    for line in ["rm -r files/a", "mv -r files/a files/z"] {
+        assert!(command(&node, line, 2).said.contains("both a file and a folder"));
+    }
+    command(&node, "rm -r files/a/", 0);
+    assert_eq!(names(&node, "ls -r files"), ["a", "ab", "c"]);
+}
+
+#[test]
 fn a_move_replaces_nothing_without_force_and_can_be_repeated() {
     let node = filled();
     node.write("/other/x/1", b"precious");

@@ -158,7 +158,8 @@ impl Service {
             base_name(key).rsplit_once('.').filter(|(stem, _)| !stem.is_empty()).map_or(0, |(_, extension)| extension.len() + 1);
         let (stem, extension) = key.split_at(key.len() - extension);
         let other = format!("{stem}-{:06x}{extension}", u32::from_be_bytes(clock::random_bytes().map_err(Error::internal)?) >> 8);
-        Ok(if !may_read || self.buckets.object(bucket, key)?.is_some() { other } else { key.clone() })
+        let is_taken = self.buckets.object(bucket, key)?.is_some() || self.buckets.has_folder(bucket, &format!("{key}/"))?;
+        Ok(if !may_read || is_taken { other } else { key.clone() })
     }
 
     /// Sets the bytes that a link has used, atomically. Fails if the link has ended.
