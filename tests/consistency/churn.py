@@ -109,6 +109,7 @@ def run(cluster, hosts, options):
         node.use_fake_clock(3 * 86_400)
         node.start()
     await_equal(cluster.nodes, records, patience)
+    print(f"reconciliations that read all records: {[node.status()['counters']['fallbacks'] for node in cluster.nodes]}")
     ratios = lambda: [round(size(node) / earlier, 2) for node, earlier in zip(cluster.nodes, before)]
     try:
         wait_until("the folders have shrunk", lambda: max(ratios()) <= LIMIT, pause=5)

@@ -110,7 +110,7 @@ impl<S: Store> Node<S> {
         } else {
             self.readiness.has_compared_ledger |= self.is_own(peer);
         }
-        if !self.leaves_to_log(now, &theirs) {
+        if !self.leaves_to_log(now, &theirs) && !self.leaves_to_removal(now, &theirs) {
             self.with_sync(now, out, |sync, cx| sync.on_compared(cx, peer, target, &theirs));
         }
     }
@@ -120,6 +120,12 @@ impl<S: Store> Node<S> {
         let is_at_other_slot = theirs.log.is_some_and(|head| Some(head.founding) == self.log.founding());
         let is_moving = self.log.is_complete() && self.log.tail().last_applied().is_some_and(|at| now.instant.since(at) < MOVING);
         is_at_other_slot && is_moving && self.has_records_of_voter() && now.instant.since(self.sync.last_compared()) < LONGEST_SKIP
+    }
+
+    /// Whether to skip a reconciliation, because the records probably differ in tombstones that are being removed.
+    fn leaves_to_removal(&self, now: Now, theirs: &Compared) -> bool {
+        let gap = theirs.root.map_or(0, |root| root.count.abs_diff(self.records.summary().root().count));
+        self.has_records_of_voter() && self.removal.explains(gap, self.sync.last_compared(), now.instant)
     }
 
     /// A peer gives records and asks for others.

@@ -4,6 +4,10 @@
 //!    way this node has passed that slot, so the log brings no version below the floor afterwards.
 //! 2. A live version below the floor is taken only from a trusted node that is complete up to that floor ([`Belief`]).
 //! 3. The complete nodes of a log have its founder's floors for all earlier logs. An incomplete founder has none.
+//! 4. Nodes remove tombstones at their own pace. A reconciliation waits for that, because it would read all records to
+//!    find so many differences, and hold up the writes meanwhile.
+
+use std::time::Duration;
 
 use crate::calls::PersistId;
 use crate::io::{Outbox, Output, Persist};
@@ -26,14 +30,29 @@ use crate::wire::Completeness;
 /// Most tombstones that one persist removes.
 const AT_ONCE: usize = 512;
 /// How often to look for tombstones that have arrived below the floor.
-const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Up to so many differences are cheap to find, even beside those of writes that are on their way.
+const FEW: u64 = 1024;
+/// A slow peer may still be removing the same tombstones so long after this node.
+const PEER_LAG: Duration = Duration::from_secs(30);
+/// A node compares its records at least so often, because they may differ for another reason too.
+const LONGEST_WAIT: Duration = Duration::from_mins(1);
 
 /// When to remove the next tombstones.
 #[derive(Debug, Default)]
 pub(super) struct Removal {
     /// The last persist that has removed some.
     persist: Option<PersistId>,
+    /// When that persist began.
+    last_at: Option<Instant>,
     next_at: Instant,
+}
+
+impl Removal {
+    /// Rule 4, for a peer that has `gap` records more or fewer than this node.
+    pub(super) fn explains(&self, gap: u64, last_compared: Instant, now: Instant) -> bool {
+        gap > FEW && self.last_at.is_some_and(|at| now.since(at) < PEER_LAG) && now.since(last_compared) < LONGEST_WAIT
+    }
 }
 
 impl<S: Store> Node<S> {
@@ -118,7 +137,7 @@ impl<S: Store> Node<S> {
         }
         self.counters.tombstones_collected += changes.len() as u64;
         let persist = self.change_records(changes, false, After::default());
-        self.removal.persist = Some(persist.id);
+        (self.removal.persist, self.removal.last_at) = (Some(persist.id), Some(now.instant));
         out.push(Output::Persist(persist));
         Ok(())
     }
@@ -136,5 +155,21 @@ impl<S: Store> Node<S> {
             out.push(Output::Persist(Persist { dropped_at: Some(now.wall), ..persist }));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_postpones_only_large_reconciliations_and_not_for_ever() {
+        let (start, now) = (Instant(0), Instant(0) + LONGEST_WAIT);
+        let removal = Removal { last_at: Some(now), ..Removal::default() };
+        assert!(removal.explains(FEW + 1, now, now));
+        assert!(!removal.explains(FEW, now, now));
+        assert!(!removal.explains(FEW + 1, start, now));
+        assert!(!removal.explains(FEW + 1, now, now + PEER_LAG));
+        assert!(!Removal::default().explains(FEW + 1, start, start));
     }
 }
