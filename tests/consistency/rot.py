@@ -252,4 +252,5 @@ def main():
         expect(run.tally["bits corrected"] and run.tally["files replaced"], "the bits have hit nothing")
 
 
-main()
+if __name__ == "__main__":
+    main()
