@@ -184,6 +184,7 @@ class Cluster:
         return node
 
     def set_code(self, code):
+        wait_until("all nodes have offered their space", lambda: len(self.nodes[0].placement()["nodes"]) >= len(self.running()))
         self.nodes[0].output("data", "settings", "copies=3", f"code={code}")
         wait_until("the setting has spread", lambda: all((node.placement()["code"] or "off") == code for node in self.running()))
 
