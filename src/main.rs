@@ -48,7 +48,8 @@ enum Command {
     ///
     /// The restored node has the files, access keys and shared links of the backup, and a new id. In a network, it
     /// first catches up with the others, so nothing that was deleted or revoked since the backup comes back. If half of
-    /// the voters or more are restored, run `gossip-cdn data recover --yes` once when they have started.
+    /// the voters or more are restored, run `gossip-cdn data recover --yes` once when they have started. A node
+    /// that is the whole network does not need that.
     #[command(after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
                             gossip-cdn restore --in-place --data ./copy-of-node-1\n\n\
                             To put a folder of a bucket back to an earlier time: gossip-cdn bucket restore photos/2026 --at \"2026-12-24 18:00\"")]

@@ -12,15 +12,30 @@ import time
 import zipfile
 from pathlib import Path
 
+from blog import serve_wordpress
 from machines import SHARED, Internet, eventually, sh
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODES = ["node1", "node2", "node3"]
+NETLIFY = """
+[build]
+command = "npm run build"
+publish = "dist"
+
+[[redirects]]
+from = "/*"
+to = "/index.html"
+status = 200
+
+[[headers]]
+for = "/assets/*"
+values = { Cache-Control = "public, max-age=31536000, immutable" }
+"""
 
 
 class Guide:
     def __init__(self, name, internet):
-        text = (REPOSITORY / f"docs/guides/{name}.md").read_text()
+        self.text = text = (REPOSITORY / f"docs/guides/{name}.md").read_text()
         self.blocks = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
         self.records = [block.splitlines() for block in re.findall(r"^```text\n(.*?)^```", text, re.M | re.S)]
         self.position = 0
@@ -75,7 +90,7 @@ def is_safe(machine):
     """Waits until three nodes are alive and vote, and `doctor` finds all copies and has no advice."""
     def check():
         report = machine.sh("gossip-cdn doctor")
-        find(r"\A(fine) +data", report)
+        find(r"\Afine +data(?!.*being copied)", report)
         find(r"3 of 3 voters", report)
         assert "->" not in report, report
     eventually(check, 180)
@@ -126,6 +141,7 @@ def minio(guide, internet):
             printf '%s\\n' '[containers]' 'cgroups="disabled"' 'keyring=false' 'default_ulimits=[]' \
                 '[engine]' 'cgroup_manager="cgroupfs"' > /etc/containers/containers.conf
             docker load -i {SHARED}/*.image.tar""")
+    shutil.copy(shutil.which("mc"), nodes[0].root / "usr/local/bin")
     sh("ip address add 10.0.0.9/24 dev internet")
     internet.serve("minio", "MINIO_ROOT_USER=minio MINIO_ROOT_PASSWORD=old-secret minio server minio-data")
     old = ":s3,provider=Minio,endpoint=\\'http://10.0.0.9:9000\\',access_key_id=minio,secret_access_key=old-secret:"
@@ -133,13 +149,18 @@ def minio(guide, internet):
         head -c 20M /dev/urandom > old/media/video.mp4
         for n in $(seq 50); do echo $n > "old/media/2026/grüße $n.txt"; echo $n > old/logs/$n.log; done""")
     eventually(lambda: nodes[0].sh(f"rclone copy old {old}; rclone mkdir {old}empty"))
+    nodes[0].sh("""(export MC_HOST_old=http://minio:old-secret@10.0.0.9:9000
+        mc mb --with-versioning old/notes
+        for text in first second; do echo $text > note; mc cp note old/notes/; done
+        mc admin user add old app app-secret
+        mc admin policy attach old readwrite --user app)""")
 
     find(r"^[0-9a-f]{40}$", guide.next())
     ready(nodes[0])
-    find("would copy 101 of 101", guide.next(MINIO_USER="minio", MINIO_PASSWORD="old-secret"))
+    find("would copy 103 of 103", guide.next(MINIO_USER="minio", MINIO_PASSWORD="old-secret"))
     nodes[0].sh(f"rclone deletefile {old}logs/1.log")
-    ctrl_c = {"gossip-cdn": "timeout --foreground --preserve-status --signal INT 10 gossip-cdn"}
-    find("compared 100 versions in 3 buckets", guide.next(**ctrl_c))
+    ctrl_c = {"gossip-cdn": "timeout --foreground --preserve-status --signal INT 20 gossip-cdn"}
+    find("compared 102 versions in 4 buckets", guide.next(**ctrl_c))
     nodes[0].sh("rclone config create new s3 provider=Other access_key_id=admin secret_access_key=$GOSSIP_CDN_ROOT_SECRET")
     guide.next()
     guide.next()
@@ -152,13 +173,16 @@ def minio(guide, internet):
     guide.next()
     ready(*nodes)
     eventually(lambda: find("3 of 3 voters", guide.run(guide.position)))
-    eventually(lambda: find(r"^fine +data", guide.run(guide.position)))
+    eventually(lambda: find(r"^fine +data.*all their copies", guide.run(guide.position)))
     guide.next()
 
     nodes[0].sh("docker kill gossip-cdn")
     compare = "RCLONE_CONFIG_NEW_ENDPOINT=http://10.0.0.3:7701 rclone check --download old/media new:media"
     eventually(lambda: nodes[0].sh(compare))
     nodes[0].sh("aws --endpoint-url http://10.0.0.2:7701 s3 cp hello.txt s3://shop/again.txt")
+    as_app = "MC_HOST_old=http://app:app-secret@10.0.0.9:9000 MC_HOST_new=http://app:app-secret@10.0.0.3:7701 mc"
+    first = expect(nodes[0], f"{as_app} ls --versions old/notes", r"(\S+) v1 PUT")
+    expect(nodes[0], f"{as_app} cat --version-id {first} new/notes/note", "^first$")
     # This is what starts Podman's containers after a reboot.
     nodes[0].sh("systemctl enable --now podman-restart")
     ready(nodes[0])
@@ -169,6 +193,8 @@ def site(guide, internet):
     computer = internet.add("computer", 10)
     internet.point("www.example.org", 1, 2, 3)
     internet.point("cdn.example.org", 1, 2, 3)
+    internet.point("*.preview.example.org", 1, 2, 3)
+    computer.sh("cat > netlify.toml", stdin=NETLIFY)
     computer.sh(f"""apt install -y ./*.deb
         ln -s {SHARED}/node_modules .
         echo '{{"scripts": {{"build": "vite build"}}}}' > package.json
@@ -189,7 +215,6 @@ def site(guide, internet):
     for host in [1, 2, 3]:
         curl = f"curl -f --resolve cdn.example.org:443:203.0.113.{host} https://cdn.example.org/readyz"
         eventually(lambda: computer.sh(curl), 180)
-    guide.next()
     guide.next(stdin=key(output) + "\n")
     find("HTTP/2 200", guide.next())
     script = each_node_serves("/a/deep/link", r"/assets/[^\"]+\.js")
@@ -198,6 +223,9 @@ def site(guide, internet):
     expect(computer, "curl -sI http://www.example.org/", "(?i)location: https://www.example.org/")
 
     computer.sh("sed -i s/good/bad/ index.html")
+    preview = find(r"^https://new-menu\S+", guide.next())
+    expect(computer, f"curl -fsS {preview}a/deep/link", "bad", 180)
+    each_node_serves("/", "good")
     guide.next()
     each_node_serves("/", "bad")
     guide.next()
@@ -207,13 +235,9 @@ def site(guide, internet):
 def cdn(guide, internet):
     nodes = [internet.add(name, host) for host, name in enumerate(NODES, 1)]
     computer = internet.add("computer", 10)
-    style, log = internet.folder / "style.css", internet.folder / "origin.log"
+    root, log = serve_wordpress(internet, find(r"^```php\n(.*)", guide.text))
+    style = root / "style.css"
     style.write_text("old")
-    (internet.folder / "nginx.conf").write_text(f"""daemon off; user root; pid nginx.pid; error_log stderr; events {{}}
-        http {{ access_log {log}; server {{ listen 80 default_server; return 404; }}
-            server {{ listen 80; server_name www.example.org; root {internet.folder};
-                location ~ [.]css$ {{ add_header Cache-Control max-age=3600; }} }} }}""")
-    internet.serve("nginx", f"nginx -p {internet.folder} -c nginx.conf")
     internet.point("origin.example.org", 254)
     internet.point("www.example.org", 254)
 
@@ -246,10 +270,15 @@ def cdn(guide, internet):
     style.write_text("changed")
     each_node_serves("old")
     find("3 of 3 nodes", guide.next())
+    for _ in range(35):
+        expect(computer, "curl -fsS https://www.example.org/", "Hello world!")
+    for _ in range(18):
+        expect(computer, "curl -fsS https://www.example.org/wp-login.php", 'action="https://www.example.org/wp-login.php"')
     # The checks of the test come last, so that they do not raise the hit rate.
     guide.next()
     output = guide.next()
     find(r"at 3 of 3 nodes(.|\n)*^hit rate +[5-9]\d", output)
+    find(r"MISS.*\n18 .*/wp-login.php$", output)
     each_node_serves("changed")
     eventually(lambda: computer.sh(f"curl -fsS -u {key(output)} https://cdn.example.org/status"))
 
@@ -327,6 +356,25 @@ def operate(guide, internet):
     for name in ["hello", "later"]:
         expect(node1, f"gossip-cdn get http://127.0.0.1:443/test/{name}.txt -o -", f"^{name}$")
     invitation(node1.sh("gossip-cdn invite"))
+    grow_and_restore_off_site(guide, internet, node1, node2)
+
+
+def grow_and_restore_off_site(guide, internet, node1, node2):
+    node1.sh("head -c 6M /dev/urandom > large.bin; gossip-cdn put large.bin --to test/videos")
+    node2.sh("mkdir -p /srv/disks/1; mount -t tmpfs disk /srv/disks/1")
+    find(r"^/srv/disks/1 +online", guide.next())
+    find(r"code=2\+1", guide.next())
+    expect(node1, "gossip-cdn doctor", r"\Afine +data(?!.*awaits conversion).*may lose 1 more node", 120)
+    find(r"6.0 MiB .*test/videos/", guide.next())
+
+    sh(f"cd {internet.folder}; mkdir -p certs off-site/backups; cp pebble.pem certs/public.crt; cp pebble.key certs/private.key")
+    internet.serve("minio", "MINIO_ROOT_USER=backup MINIO_ROOT_PASSWORD=far-away minio server --certs-dir certs off-site")
+    server = {"S3_URL": f"https://{internet.address}:9000", "S3_KEY": "backup:far-away"}
+    eventually(lambda: node1.sh(f"curl -f {server['S3_URL']}/minio/health/cluster"))
+    guide.next(**server)
+    guide.next(**server)
+    is_safe(node1)
+    node1.sh("gossip-cdn get test/videos/large.bin | cmp - large.bin")
 
 
 def main(name, dist, work):
