@@ -362,12 +362,14 @@ mod tests {
 
     #[test]
     fn a_silent_relay_loses_its_place_only_if_it_is_known_to_live() {
-        for (state, stays) in [(MemberState::Suspect, true), (MemberState::Alive, false)] {
+        for is_suspect in [true, false] {
             let mut members = network(2..3);
             let mut callbacks = hidden_from(2..3, &members);
-            members.merge(vec![member(2, 1, state)], START);
+            if is_suspect {
+                members.suspect(id(2), START).unwrap();
+            }
             (0..MAX_SILENCES).for_each(|_| callbacks.on_no_answer(id(2), false, &members, START));
-            assert_eq!(!callbacks.choose_relays(&members), stays, "{state:?}");
+            assert_eq!(callbacks.choose_relays(&members), !is_suspect);
         }
     }
 
