@@ -3,6 +3,7 @@
 NSD serves the zones, and Unbound resolves. They get further addresses of this process's network namespace.
 """
 
+import re
 import subprocess
 
 from harness import wait_until
@@ -16,6 +17,14 @@ def dig(server, *words, host=None):
     """The data of the answer's records, in order."""
     command = ["dig", "+short", "+tries=1", "+timeout=5", f"@{server}", *words]
     return sorted(subprocess.run(host.command(*command) if host else command, capture_output=True, text=True).stdout.splitlines())
+
+
+def addresses(server, name):
+    """The response code, which is `None` without a response, and the IPv4 addresses in the answer."""
+    command = ["dig", "+noall", "+comments", "+answer", "+tries=1", "+timeout=5", f"@{server}", name]
+    output = subprocess.run(command, capture_output=True, text=True).stdout
+    code = re.search(r"status: (\w+)", output)
+    return code and code[1], re.findall(r"\sIN\s+A\s+(\S+)", output)
 
 
 def delegation(zone):

@@ -2,6 +2,7 @@
 
 No answer may be wrong, and no event lost. Memory, open files and disk must stay level: their medians in the last quarter
 of the run are compared with those in the second. A restart would hide a leak, so two of the nodes are never killed.
+A node keeps an hour of its log of writes, so memory and disk grow a little in the first half.
 """
 
 import random
@@ -69,7 +70,7 @@ def endure(cluster, faults, seconds):
         wait_until("all nodes vote again", cluster.is_whole, pause=1)
         time.sleep(REST)
         samples.append(measure(cluster.nodes))
-        print(f"{now():.0f} s: {list(samples[-1].values())}")
+        print(f"{now():.0f} s: {list(samples[-1].values())}, recent log: {cluster.nodes[0].status()['history']['tail_bytes'] >> 10} KiB")
     return samples
 
 

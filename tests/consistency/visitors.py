@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from cluster import wait_until
 from harness import Connection, Failure, expect, now
 from history import CHANGED_NOTHING, UNDECIDED
-from internet import dig
+from internet import addresses, dig
 from rot import PAGES, SITE, Origin
 
 REFUSALS = CHANGED_NOTHING + UNDECIDED
@@ -173,10 +173,11 @@ class Visitors:
                 print(self.wrong[-1])
 
     def resolve(self, node):
-        found = dig(node.host.address, DOMAIN)
-        if any(line.startswith(";") for line in found):
+        code, found = addresses(node.host.address, DOMAIN)
+        # In both cases a resolver asks another server. It would believe an empty answer.
+        if code in (None, "SERVFAIL"):
             return False
-        expect(found and set(found) <= {node.host.address for node in self.nodes}, f"the name server names {found}")
+        expect(found and set(found) <= {node.host.address for node in self.nodes}, f"the name server answers {code} {found}")
         return True
 
     def final_check(self):
