@@ -138,10 +138,21 @@ def disk_filled_by_small_files(operator, healthy, _, sick):
 
 @state(3, small_disk=True)
 def disk_filled_by_another_program(operator, healthy, _, sick):
-    subprocess.run(["cp", "/dev/zero", sick.data / "ballast"], capture_output=True)
+    """Less than half of the reserve is left."""
+    (sick.data / "ballast").write_bytes(bytes(shutil.disk_usage(sick.data).free - 3 * MIB // 2))
     put(healthy, "missed", b"while the disk was full")
     operator.hears(sick, "misses writes", "other files")
     operator.hears(healthy, "too full", f"doctor --node http://{sick.authority}")
+    (sick.data / "ballast").unlink()
+
+
+@state(3, small_disk=True)
+def disk_filled_to_the_last_byte(operator, healthy, _, sick):
+    subprocess.run(["cp", "/dev/zero", sick.data / "ballast"], capture_output=True)
+    put(healthy, "missed", b"while the disk was full")
+    operator.hears(sick, "misses writes", "other files")
+    # If a write was under way, the store has failed, and the node cannot tell its peers why.
+    operator.hears(healthy, sick.authority, "gossip-cdn doctor")
     (sick.data / "ballast").unlink()
 
 
@@ -162,7 +173,7 @@ def space_filled_by_unfinished_uploads(operator, sick):
 def disk_hangs(operator, healthy, _, sick):
     with tampered_syncs(sick, "delay_enter=600s"):
         put(healthy, "missed", b"while the disk hung")
-        operator.hears(sick, "has not responded", "check the disk")
+        operator.hears(sick, "has not responded", "check the node's disks")
         operator.hears(healthy, "disk hangs", f"doctor --node http://{sick.authority}")
 
 
@@ -170,7 +181,7 @@ def disk_hangs(operator, healthy, _, sick):
 def disk_fails(operator, healthy, _, sick):
     with tampered_syncs(sick, "error=EIO"):
         put(healthy, "missed", b"while the disk failed")
-        operator.hears(sick, "Input/output error", "check the disk")
+        operator.hears(sick, "Input/output error", "check the node's disks")
         # A node whose store has failed stops answering its peers.
         operator.hears(healthy, sick.authority, "run `gossip-cdn doctor`")
 
@@ -268,11 +279,14 @@ def disk_replaced_and_invitation_used_up(operator, founder, _, sick):
     invitation = founder.output("invite").split()[1]
     rejoin(invitation)
     wait_until("the node has joined", lambda: sick.client().send("GET", "/readyz").status == 200)
+    replaced = sick.status()["id"]
     rejoin(invitation)
     operator.hears(sick, "already been used", "--join and the new invitation")
     operator.hears(founder, sick.authority, "gossip-cdn member forget")
     sick.stop(signal.SIGTERM)
     sick.start("--join", founder.output("invite").split()[1])
+    # A node with an invitation retires its predecessor only in its first run.
+    operator.forgets(replaced)
 
 
 @state(3)
