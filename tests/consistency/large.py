@@ -143,6 +143,8 @@ def upload_while_a_node_is_destroyed(cluster, clients):
     complete(cluster.running()[0].client(), "own", own, [part])
     victim.start()
     wait_until("the node is replaced", cluster.is_whole, 180, 0.2)
+    # A new node may get its vote before it has the records, without which it refuses clients.
+    wait_until("the new node serves", lambda: victim.client().s3("HEAD", "own").status != 503)
     for key, file in zip(keys, files):
         expect_bytes(victim.client().s3("GET", key, streams=True), [file.read_bytes()], key)
         checked(victim.client().s3("DELETE", key))
