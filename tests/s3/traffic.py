@@ -80,8 +80,10 @@ def totals():
             wait_until("all nodes are counted", lambda: not node.ask("GET", "/-/traffic")["missing"], pause=0.5)
             found = traffic(node, "www")
             expect([found["totals"]["requests"], found["totals"]["bytes"]] == [len(paths), len(paths) * len(PAGE)], found["totals"])
-            top = [(entry["name"], entry["requests"]) for entry in found["top"]["paths"][:20]]
-            expect(top == collections.Counter(paths).most_common(20), top)
+            for entry, (path, count) in zip(found["top"]["paths"][:20], collections.Counter(paths).most_common(20), strict=True):
+                # In a slow run, even a frequent path may be rare in one period, and lose its place there. The node must say so.
+                is_right = entry["name"] == path and 0 <= count - entry["requests"] <= entry["uncertainty"] <= count / 100
+                expect(is_right, f"{path} had {count} requests, and the list has {entry}")
 
     check()
     for node in nodes:
