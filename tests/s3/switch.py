@@ -1,7 +1,7 @@
 """Leaves a real MinIO: its data, its users, and the tools around it.
 
-Needs these packages of conda-forge on PATH: minio-server, minio-client, opentofu, terraform-provider-aws, age and
-rclone. `BINARY` names the build, and `OBJECTS` their number: `tests/s3/run switch.py -v`.
+Needs these packages of conda-forge on PATH: minio-server, minio-client, opentofu, terraform-provider-aws, rclone and
+age (1.3 or later). `BINARY` names the build, and `OBJECTS` their number: `tests/s3/run switch.py -v`.
 """
 
 import io
