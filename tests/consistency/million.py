@@ -67,9 +67,14 @@ def form_network(filled, nodes):
     # The copies have the secret that the filled node has generated.
     first.environment |= {"GOSSIP_CDN_SECRET": "", "GOSSIP_CDN_PEERS": ""}
     first.start()
+    settings = first.settings_for(*others)
+    # `doctor` objects to a node without peers.
+    first.stop(signal.SIGTERM)
+    first.environment |= settings
+    first.start()
     for node in others:
         subprocess.run([node.binary, "restore", "--in-place", "--data", node.data], check=True, capture_output=True)
-        node.environment |= first.settings_for(*others)
+        node.environment |= settings
         node.start()
     wait_until("all nodes vote", lambda: all(len((node.status()["epoch"] or {}).get("voters", [])) == 3 for node in nodes))
     for key, content in DOOMED.items():
