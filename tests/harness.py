@@ -261,6 +261,6 @@ def temporary_folder():
 def build(kind):
     """Builds the node with cargo, and returns its path. `kind` is `debug` or `release`."""
     repository = Path(__file__).resolve().parents[1]
-    command = ["build-release"] if kind == "release" else ["build", "--locked"]
+    command = ["build", "--locked"] if kind == "debug" else [f"build-{kind}"]
     subprocess.run(["cargo", *command], cwd=repository, check=True)
     return repository / os.environ.get("CARGO_TARGET_DIR", "target") / kind / "gossip-cdn"

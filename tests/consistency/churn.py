@@ -121,7 +121,7 @@ def run(cluster, hosts, options):
 
 
 def main():
-    parser = argument_parser(__doc__, "release")
+    parser = argument_parser(__doc__, "daily")
     parser.add_argument("kind", choices=["plain", "versions", "multipart"])
     parser.add_argument("--cycles", type=int, default=1_000_000)
     parser.add_argument("--live", type=int, default=100_000)

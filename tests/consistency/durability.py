@@ -164,7 +164,7 @@ def play(network, hosts, binary, load, delay):
 
 
 def main():
-    parser = argument_parser(__doc__, "release")
+    parser = argument_parser(__doc__, "daily")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--parallel", type=int, default=2, help="rounds that run at once")
     arguments = parser.parse_args()

@@ -159,7 +159,7 @@ def play(nodes, seconds, rate):
 
 
 def main():
-    parser = argument_parser(__doc__, "release")
+    parser = argument_parser(__doc__, "daily")
     parser.add_argument("--seconds", type=int, default=600, help="how long to overwrite and delete")
     parser.add_argument("--rate", type=float, default=20, help="writes a second, each with a read at every node and a list")
     parser.add_argument("--disk", type=int, default=256, help="the size of the small disk in MiB")

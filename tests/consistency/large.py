@@ -312,7 +312,7 @@ def leftovers(cluster, _):
 
 
 def main():
-    parser = argument_parser(__doc__, "release")
+    parser = argument_parser(__doc__, "daily")
     parser.add_argument("names", nargs="*", metavar="CASE", help=f"any of: {', '.join(CASES)} (default: all)")
     options, network = parser.parse_args(), Network()
     for name in options.names or CASES:

@@ -127,7 +127,7 @@ def check_loss(survivors, victim):
 
 
 def main():
-    parser = argument_parser(__doc__, "release")
+    parser = argument_parser(__doc__, "daily")
     parser.add_argument("--count", type=int, default=1_000_000, help="objects")
     parser.add_argument("--folder", type=Path, help="keep the filled node here, or use the one that is here")
     parser.add_argument("--fill-only", action="store_true", help="stop when the folder is filled")

@@ -85,7 +85,7 @@ def growth(samples):
 
 
 def main():
-    parser = argument_parser(__doc__, "release")
+    parser = argument_parser(__doc__, "daily")
     parser.add_argument("--seconds", type=int, default=7200)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="of the faults, not of their timing")
     options, network = parser.parse_args(), Network()

@@ -350,7 +350,7 @@ PARTS = {part.__name__: part for part in (faults, last_resorts, zones, geography
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", default=f"{os.environ['TARGET']}/release/gossip-cdn")
+    parser.add_argument("--binary", default=f"{os.environ['TARGET']}/daily/gossip-cdn")
     parser.add_argument("parts", nargs="*", default=PARTS, help=", ".join(PARTS))
     options = parser.parse_args()
     world = World(options.binary)

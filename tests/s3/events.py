@@ -1,6 +1,6 @@
 """Writes and deletes in a bucket with versions, while the nodes are killed in turn and the receiver of events is down.
 
-`tests/s3/run events.py --binary target/release/gossip-cdn` takes a quarter of an hour.
+`tests/s3/run events.py --binary target/daily/gossip-cdn` takes a quarter of an hour.
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Renews one lease and polls it in vain, 500,000 times each, on three nodes: `tests/s3/run growth.py --tmpfs`.
 
-Needs root and `cargo build-release`. It fails if a node's folder or a newcomer's download reaches
+Needs root and `cargo build-daily`. It fails if a node's folder or a newcomer's download reaches
 256 MiB, or if the second half of the run adds a tenth to a folder. The log's tail must fill in the first half, which
 takes about 60,000 renewals.
 
@@ -142,7 +142,7 @@ parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.R
 parser.add_argument("--count", type=int, default=500_000, help="renewals, and as many polls")
 parser.add_argument("--overlap", type=int, default=32, help="renewals in a round, and as many polls")
 parser.add_argument("--tmpfs", action="store_true", help="keep the folders in memory, which saves the time of fsync")
-parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
+parser.add_argument("--binary", default=os.environ["TARGET"] + "/daily/gossip-cdn")
 options = parser.parse_args()
 Node.binary = options.binary
 if options.tmpfs:

@@ -113,7 +113,7 @@ def listing(a, *_):
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
 parser.add_argument("what", choices=["restore", "expiry", "listing"])
-parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
+parser.add_argument("--binary", default=os.environ["TARGET"] + "/daily/gossip-cdn")
 options = parser.parse_args()
 Node.binary = options.binary
 wait_until("all nodes vote", lambda: len(network()[0].status()["epoch"]["voters"]) == 3)
