@@ -364,6 +364,10 @@ impl From<LedgerError> for Error {
                 "Too many unexpired links are already revoked. Ask an administrator to revoke this link, or the key that created it."
                     .to_owned(),
             ),
+            LedgerError::EndedSecret => Self::Conflict(
+                "revoked-secret",
+                "This secret was revoked or replaced, and whoever knows it would get access again. Choose a new secret.".to_owned(),
+            ),
             LedgerError::Unknown => Self::NotFound(
                 "unknown-access-key",
                 "This node does not know any access key with that id. `gossip-cdn key ls` lists the keys.".to_owned(),

@@ -9,7 +9,7 @@ use gossip_cdn_service::auth::{ChosenKey, KeyRequest};
 use gossip_cdn_service::{Error, Service};
 
 use crate::buckets::bytes_in;
-use crate::{Plan, fingerprint_of, in_entry, invalid};
+use crate::{Plan, in_entry, invalid};
 
 /// A key, and whether it is valid now.
 type HeldKey = (IssuedKey, Result<(), Invalid>);
@@ -37,8 +37,10 @@ pub(crate) fn describe(key: &IssuedKey) -> KeySetup {
 impl Plan<'_> {
     pub(crate) async fn plan_keys(&mut self) -> Result<(), Error> {
         let mut held = issued(self.service).await?;
+        for (id, wanted) in &self.setup.keys {
+            self.check_secret(id, wanted, &held).await.map_err(|error| in_entry("key", id, error))?;
+        }
         for (id, wanted) in self.setup.keys.clone() {
-            self.check_not_revoked(&id, &wanted).await.map_err(|error| in_entry("key", &id, error))?;
             self.plan_key(&id, wanted, held.remove(&id)).map_err(|error| in_entry("key", &id, error))?;
         }
         if self.prunes {
@@ -50,17 +52,19 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// A revoked secret may have leaked, so a file that still has it must not bring it back.
-    async fn check_not_revoked(&mut self, id: &str, wanted: &KeySetup) -> Result<(), Error> {
+    /// A secret that was revoked or replaced may have leaked, so a file that still has it must not bring it back.
+    async fn check_secret(&self, id: &str, wanted: &KeySetup, held: &BTreeMap<String, HeldKey>) -> Result<(), Error> {
         let Some(secret) = &wanted.secret else { return Ok(()) };
-        let fingerprint = fingerprint_of(&(id, secret)).await?;
-        self.fingerprints.push(fingerprint);
-        if self.service.owner_settings()?.applied.contains(&fingerprint)
-            && matches!(self.service.find_key(id).await?, Err(Invalid::Revoked))
-        {
-            return Err(invalid("This key was revoked. Give it a new secret, or remove it from the file."));
+        if held.get(id).is_some_and(|(key, _)| key.secret == *secret) {
+            return Ok(());
         }
-        Ok(())
+        for (other, (_, validity)) in held.iter().filter(|(_, (key, _))| key.secret == *secret) {
+            let next_secret = self.setup.keys.get(other).and_then(|key| key.secret.as_ref());
+            if *validity == Err(Invalid::Exposed) || next_secret.is_some_and(|next| next != secret) {
+                return Err(invalid(format!("This is the old secret of the key {other}. Choose a new one.")));
+            }
+        }
+        self.service.check_chosen_secret(id.to_owned(), secret.clone()).await
     }
 
     fn plan_key(&mut self, id: &str, mut wanted: KeySetup, held: Option<HeldKey>) -> Result<(), Error> {

@@ -31,7 +31,7 @@ use gossip_cdn_service::{Error, ErrorKind, Service};
 
 use self::difference::Difference;
 
-/// How many setups and keys a network remembers.
+/// How many setups a network remembers.
 const MAX_APPLIED: usize = 4096;
 /// What an export has in the place of a text that may be secret. In a setup, it stands for the present text.
 const HIDDEN: &str = "(hidden)";
@@ -41,8 +41,8 @@ pub struct Plan<'a> {
     service: &'a Service,
     /// With its passwords hashed, and its hidden texts filled in.
     setup: Setup,
-    /// That of the whole setup, and that of each key with its secret.
-    fingerprints: Vec<u64>,
+    /// Identifies the setup with its secrets.
+    fingerprint: u64,
     prunes: bool,
     difference: Difference,
     /// The buckets to create or to change.
@@ -111,8 +111,8 @@ fn invalid(why: impl Into<String>) -> Error {
     Error::Invalid("bad-setup", why.into())
 }
 
-async fn fingerprint_of(value: &impl serde::Serialize) -> Result<u64, Error> {
-    let text = serde_json::to_string(value).map_err(Error::internal)?;
+async fn fingerprint_of(setup: &Setup) -> Result<u64, Error> {
+    let text = serde_json::to_string(setup).map_err(Error::internal)?;
     let fingerprint = tokio::task::spawn_blocking(move || password::fingerprint(&text)).await.map_err(|_| Error::Stopped)?;
     fingerprint.ok_or_else(|| Error::internal("a setup cannot be hashed"))
 }
@@ -124,7 +124,7 @@ impl<'a> Plan<'a> {
         service.refresh_sites()?;
         let mut plan = Self {
             service,
-            fingerprints: vec![fingerprint_of(&setup).await?],
+            fingerprint: fingerprint_of(&setup).await?,
             setup,
             prunes,
             difference: Difference::default(),
@@ -171,8 +171,8 @@ impl<'a> Plan<'a> {
             service.revoke_key(id.clone()).await?;
         }
         let remember = |OwnerSettings { applied, .. }: &mut OwnerSettings| {
-            applied.retain(|known| !self.fingerprints.contains(known));
-            applied.extend(&self.fingerprints);
+            applied.retain(|known| *known != self.fingerprint);
+            applied.push(self.fingerprint);
             applied.drain(..applied.len().saturating_sub(MAX_APPLIED));
             Ok(())
         };

@@ -9,13 +9,15 @@
 //!    that expires before all listed revocations counts as revoked.
 //! 5. The [`KeyId`] of a key with a chosen id is a hash of that id, and of how many keys have had it before. So nodes
 //!    that issue it at the same time issue one key, and a node that has missed a revocation does not undo it.
+//! 6. A chosen secret that was revoked or replaced may have leaked, so no new key gets it, under any id. The ledger
+//!    keeps a hash of it.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::link::{CREATOR_BITS, LINK_BIT};
-use super::{Invalid, IssuedKey, KeyId, NEVER};
+use super::{Invalid, IssuedKey, KeyId, NEVER, Secret};
 use crate::error::StoreError;
 use crate::ids::NodeId;
 use crate::item::first_eight;
@@ -34,6 +36,8 @@ pub const MAX_REVOKED_LINKS: usize = 1000;
 /// The maximum number of one key's links that can be revoked without the admin right. That right is also required once
 /// half of [`MAX_REVOKED_LINKS`] is reached.
 pub const MAX_REVOKED_BY_CREATOR: usize = 100;
+/// The maximum number of chosen secrets whose end is remembered. The largest ledger must fit into one message.
+pub const MAX_ENDED_SECRETS: usize = 2048;
 /// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one message.
 pub const MAX_COUNTING: usize = 44;
 /// No well-formed ledger takes more bytes as JSON. It must fit into one call between nodes.
@@ -77,6 +81,8 @@ pub enum LedgerError {
     TooManyKeys,
     /// [`MAX_REVOKED_LINKS`] or [`MAX_REVOKED_BY_CREATOR`] is reached.
     TooManyLinks,
+    /// The new key has a secret that was revoked or replaced.
+    EndedSecret,
     /// The ledger has no such key.
     Unknown,
     /// The key may upload only this many more bytes.
@@ -94,6 +100,9 @@ pub struct Ledger {
     keys: BTreeMap<KeyId, LedgerEntry>,
     /// At most [`MAX_REVOKED`] ids of keys and links, each with its expiry time.
     revoked: BTreeMap<KeyId, WallTime>,
+    /// The hashes of the last [`MAX_ENDED_SECRETS`] chosen secrets that were revoked or replaced, each with that time.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    ended_secrets: BTreeMap<KeyId, WallTime>,
 }
 
 impl LedgerEntry {
@@ -154,11 +163,20 @@ impl Ledger {
         self.revoked.contains_key(&id) || may_be_dropped()
     }
 
+    /// Checks that the next key with that chosen id may have this secret. A key may always keep its present secret.
+    pub fn check_secret(&self, chosen_id: &str, secret: &Secret) -> Result<(), LedgerError> {
+        let is_kept = self.find(chosen_id).is_ok_and(|held| held.key.secret == *secret);
+        if !is_kept && self.ended_secrets.contains_key(&hash_of(secret)) { Err(LedgerError::EndedSecret) } else { Ok(()) }
+    }
+
     /// Whether a ledger from another node is within all limits.
     pub fn is_well_formed(&self) -> bool {
         let is_valid =
             |(id, entry): (&KeyId, &LedgerEntry)| *id == entry.key.id && entry.key.is_well_formed() && entry.used.len() <= MAX_COUNTING;
-        self.keys.len() <= MAX_KEPT && self.revoked.len() <= MAX_REVOKED && self.keys.iter().all(is_valid)
+        self.keys.len() <= MAX_KEPT
+            && self.revoked.len() <= MAX_REVOKED
+            && self.ended_secrets.len() <= MAX_ENDED_SECRETS
+            && self.keys.iter().all(is_valid)
     }
 
     /// A number that is equal for equal ledgers; `None` for an empty ledger.
@@ -178,6 +196,10 @@ impl Ledger {
             let held = self.revoked.entry(id).or_default();
             *held = until.max(*held);
         }
+        for (hash, ended) in other.ended_secrets {
+            let held = self.ended_secrets.entry(hash).or_default();
+            *held = ended.max(*held);
+        }
         for (id, entry) in other.keys {
             self.keys.entry(id).or_insert_with(|| entry.clone()).merge(entry);
         }
@@ -193,14 +215,16 @@ impl Ledger {
                 {
                     return Err(LedgerError::TooManyKeys);
                 }
-                if let Some(replaced) = key.chosen_id.as_deref().and_then(|id| self.find(id).ok()).filter(|held| held.key.id != key.id) {
-                    self.revoked.insert(replaced.key.id, replaced.key.until);
-                }
+                self.revoke_predecessor(&key, now)?;
                 self.keys.insert(key.id, LedgerEntry { key: *key, used: BTreeMap::new() });
             }
             LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink { id, .. } if self.revoked.contains_key(&id) => {}
             LedgerChange::RevokeKey(id) => {
-                self.revoked.insert(id, self.keys.get(&id).ok_or(LedgerError::Unknown)?.key.until);
+                let key = &self.keys.get(&id).ok_or(LedgerError::Unknown)?.key;
+                self.revoked.insert(id, key.until);
+                if key.chosen_id.is_some() {
+                    self.ended_secrets.insert(hash_of(&key.secret), now);
+                }
             }
             LedgerChange::RevokeLink { id, until, is_admin } => {
                 let links = || revoked().filter(|(other, _)| other.0 & LINK_BIT != 0);
@@ -220,6 +244,21 @@ impl Ledger {
         Ok(())
     }
 
+    /// Revokes the key that has the chosen id of `key`, if there is one. Fails unless `key` may have its secret.
+    fn revoke_predecessor(&mut self, key: &IssuedKey, now: WallTime) -> Result<(), LedgerError> {
+        let Some(chosen_id) = &key.chosen_id else { return Ok(()) };
+        self.check_secret(chosen_id, &key.secret)?;
+        if let Ok(replaced) = self.find(chosen_id).map(|held| held.key.clone())
+            && replaced.id != key.id
+        {
+            self.revoked.insert(replaced.id, replaced.until);
+            if replaced.secret != key.secret {
+                self.ended_secrets.insert(hash_of(&replaced.secret), now);
+            }
+        }
+        Ok(())
+    }
+
     fn charge(&mut self, id: KeyId, me: NodeId, bytes: u64) -> Result<(), LedgerError> {
         let entry = self.keys.get_mut(&id).ok_or(LedgerError::Unknown)?;
         if let Some(left) = entry.bytes_left().filter(|left| *left < bytes) {
@@ -233,9 +272,10 @@ impl Ledger {
         Ok(())
     }
 
-    /// Deletes revoked keys, and cuts both lists to their maximum lengths.
+    /// Deletes revoked keys, and cuts all lists to their maximum lengths.
     fn trim(&mut self) {
         keep_latest(&mut self.revoked, MAX_REVOKED, |until| *until);
+        keep_latest(&mut self.ended_secrets, MAX_ENDED_SECRETS, |ended| *ended);
         let mut keys = std::mem::take(&mut self.keys);
         keys.retain(|id, entry| !self.is_revoked(*id, entry.key.until));
         keep_latest(&mut keys, MAX_KEPT, |entry| entry.key.until);
@@ -245,6 +285,10 @@ impl Ledger {
 
 fn derived_id(chosen_id: &str, predecessors: u64) -> KeyId {
     KeyId(first_eight(&blake3::hash(format!("{predecessors} {chosen_id}").as_bytes())) & !LINK_BIT)
+}
+
+fn hash_of(secret: &Secret) -> KeyId {
+    KeyId(first_eight(&blake3::derive_key("gossip-cdn ended secret 1", secret.reveal().as_bytes()).into()))
 }
 
 /// Keeps the `most` entries that expire last.
@@ -262,9 +306,9 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::grant::MAX_NAME;
     use crate::grant::scope::{KeyScope, MAX_PERMISSIONS, MAX_SCOPE};
     use crate::grant::tests::key;
-    use crate::grant::{MAX_NAME, Secret};
 
     const NOW: WallTime = WallTime(0);
 
@@ -291,7 +335,11 @@ mod tests {
         let entry =
             (0..4_u64, "a?", used).prop_map(|(id, name, used)| (KeyId(id), LedgerEntry { key: IssuedKey { name, ..key(id, 9) }, used }));
         let revoked = prop::collection::btree_map((0..4_u64).prop_map(KeyId), (0..9_u64).prop_map(WallTime), 0..2);
-        (prop::collection::vec(entry, 0..4), revoked).prop_map(|(keys, revoked)| Ledger { keys: keys.into_iter().collect(), revoked })
+        (prop::collection::vec(entry, 0..4), revoked.clone(), revoked).prop_map(|(keys, revoked, ended_secrets)| Ledger {
+            keys: keys.into_iter().collect(),
+            revoked,
+            ended_secrets,
+        })
     }
 
     proptest! {
@@ -382,6 +430,7 @@ mod tests {
         let mut ledger = of_keys((0..MAX_KEPT as u64).map(|id| IssuedKey { id: KeyId(id), ..largest.clone() }));
         ledger.keys.values_mut().for_each(|entry| entry.used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect());
         ledger.revoked = of_revocations(0..MAX_REVOKED, u64::MAX).revoked;
+        ledger.ended_secrets = of_revocations(0..MAX_ENDED_SECRETS, u64::MAX).revoked;
         assert!(ledger.is_well_formed());
         assert!(serde_json::to_vec(&ledger).unwrap().len() <= MAX_SIZE);
     }

@@ -34,7 +34,7 @@ pub struct OwnerSettings {
     /// The webhooks, by their names.
     #[serde(skip_serializing_if = "is_default")]
     pub webhooks: BTreeMap<String, Webhook>,
-    /// The fingerprints of the setup files that were applied and of their keys, the latest last.
+    /// The fingerprints of the setup files that were applied, the latest last.
     #[serde(skip_serializing_if = "is_default")]
     pub applied: Vec<u64>,
     /// The domains of the name servers, by their names.

@@ -76,6 +76,11 @@ impl Service {
         }
     }
 
+    /// Fails if [`Self::issue_key`] would refuse a chosen secret, because it was revoked or replaced.
+    pub async fn check_chosen_secret(&self, id: String, secret: Secret) -> Result<(), Error> {
+        Ok(self.driver.look(move |node, _| node.ledger().check_secret(&id, &secret)).await??)
+    }
+
     /// Issues a key. Returns when it is durable on this node, and on its way to the owner's other nodes. A request for
     /// a chosen key can be repeated.
     pub async fn issue_key(&self, request: KeyRequest) -> Result<IssuedKey, Error> {

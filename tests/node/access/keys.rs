@@ -327,3 +327,30 @@ fn a_key_that_a_browser_adds_by_itself_changes_nothing_from_another_origin() {
     assert_eq!((node.root(), node.read("/-/keys").text()), before);
     assert_eq!(status("POST", "/-/keys", &node.server.url), "201");
 }
+
+#[test]
+fn a_given_secret_that_was_revoked_or_replaced_never_works_again() {
+    let node = Node::locked();
+    let send = |method: &str, path: &str, body: Value| {
+        node.ask_with(&node.admin_key(), method, path, &[("content-type", "application/json")], Some(body.to_string().as_bytes()))
+    };
+    let apply = |id: &str, secret: &str, may: &str| {
+        send("PUT", "/-/setup", json!({"buckets": {id: {}}, "keys": {id: {"secret": secret, "may": [may]}}}))
+    };
+    assert_eq!(apply("shop", "the-revoked-one", "read").status, 200);
+    node.revoke("shop:the-revoked-one");
+    for (secret, may) in [("the-replaced-one", "read"), ("the-present-one", "read"), ("the-present-one", "write")] {
+        assert_eq!(apply("shop", secret, may).status, 200, "{secret} {may}");
+    }
+    node.revoke(&node.issue_with(&json!({"id": "given", "secret": "the-given-one", "may": ["read"]})));
+
+    for secret in ["the-revoked-one", "the-replaced-one", "the-given-one"] {
+        for id in ["shop", "given", "other"] {
+            assert!(apply(id, secret, "read").problem(400).contains("was revoked"), "{id} {secret}");
+            send("POST", "/-/keys", json!({"id": id, "secret": secret, "may": ["read"]})).problem(409);
+        }
+        node.ask(&format!("shop:{secret}"), "GET", "/-/whoami").problem(401);
+    }
+    assert_eq!(node.ask("shop:the-present-one", "GET", "/-/whoami").status, 200);
+    assert_eq!(node.read("/-/buckets/other").status, 404, "a refused file changes nothing");
+}
