@@ -67,8 +67,10 @@ use crate::{Error, Service};
 pub enum Resource<'a> {
     /// The node as a whole: its status, settings, keys and messages, and the blobs outside buckets.
     Node,
-    /// Which nodes hold the data and vote on it: invitations, introductions, removals, placement and recovery.
+    /// Which nodes hold the data and vote on it: introductions, removals, placement and recovery.
     Membership,
+    /// An invitation. No session gets one, because it would outlast the session, and its node can make a backup.
+    Invitation,
     /// The network secret, from which the owner's key is made; also a backup, which may contain it.
     OwnerKey,
     /// A blob or an object, by its GUID.
@@ -216,7 +218,9 @@ impl Service {
                 objects.map(|object| is_public(&config, object)).min().unwrap_or_else(|| config.is_public_key(key))
             }
             Resource::Listing(owner, bucket, prefix) => self.config_of(owner, bucket)?.may_all_list(prefix),
-            Resource::Node | Resource::Membership | Resource::OwnerKey | Resource::Blob(_) | Resource::Bucket(_) => false,
+            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey | Resource::Blob(_) | Resource::Bucket(_) => {
+                false
+            }
         })
     }
 

@@ -99,7 +99,7 @@ impl Barriers {
             Resource::Bucket(bucket) | Resource::PartOf(bucket) | Resource::Object(_, bucket, _) | Resource::Listing(_, bucket, _) => {
                 Ok(!consistency::is_eventual(&record(BlobId::of_key(owner, bucket, ""))?))
             }
-            Resource::Node | Resource::Membership | Resource::OwnerKey => Ok(false),
+            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => Ok(false),
         }
     }
 
@@ -109,7 +109,7 @@ impl Barriers {
             Resource::Blob(blob) => blob.is_of_key() && blob.owner() == Some(own),
             Resource::Object(owner, ..) | Resource::Listing(owner, ..) => owner == own,
             Resource::Bucket(_) | Resource::PartOf(_) => true,
-            Resource::Node | Resource::Membership | Resource::OwnerKey => false,
+            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
         })
     }
 

@@ -2,7 +2,7 @@
 
 import { ask, read } from '../api.js';
 import { commands, confirmed, h, informed, toast } from '../dom.js';
-import { date, host, tame } from '../format.js';
+import { host, tame } from '../format.js';
 import { asked, failed } from '../notices.js';
 import { mayChangeNodes } from '../rights.js';
 import { general, network as texts } from '../texts.js';
@@ -15,12 +15,9 @@ export function addButton(self, done) {
   return h('button', { type: 'button', onclick: () => (self.owner ? invite() : introduce(done)) }, self.owner ? texts.invite : texts.introduce);
 }
 
+/** An invitation would outlast the session, so only the command line creates one. */
 function invite() {
-  const nodes = h('input', { type: 'number', required: true, min: 1, value: 1 });
-  asked(texts.inviteTitle, [h('label', null, texts.nodes, nodes)], texts.inviteYes, async () => {
-    const { invitation, until } = await read(`/invitations?nodes=${nodes.valueAsNumber}`, { method: 'POST' });
-    return () => informed(texts.inviteTitle, h('p', null, texts.invited(date(until))), commands([[texts.command, `echo ${invitation} | gossip-cdn node --join -`], [texts.invitation, invitation]]));
-  });
+  informed(texts.inviteTitle, h('p', null, texts.inviteThere), commands([[texts.command, 'gossip-cdn member invite']]));
 }
 
 function introduce(done) {

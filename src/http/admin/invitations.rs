@@ -11,7 +11,7 @@ use gossip_cdn_service::admin::InvitationRequest;
 use serde::Deserialize;
 
 use crate::NO_STORE;
-use crate::auth::may::{MayAdmin, Membership, OwnerKeyExport};
+use crate::auth::may::{MayAdmin, Membership, NewInvitation, OwnerKeyExport};
 use crate::errors::HttpError;
 
 /// What an invitation is for.
@@ -31,6 +31,8 @@ pub(crate) struct InvitationQuery {
 }
 
 /// Creates an invitation to this closed network.
+///
+/// The invited node gets all data and keys. So this needs the admin key itself, and not a session of it.
 #[utoipa::path(tag = "node", params(InvitationQuery), responses(
     (status = 201, description = "The invitation", body = InvitationResponse),
     (status = 400, description = "The number of nodes is 0, or the validity period is out of range", content_type = "application/problem+json"),
@@ -38,7 +40,7 @@ pub(crate) struct InvitationQuery {
     (status = 409, description = "This node does not have its owner's key, or does not know its own address", content_type = "application/problem+json")))]
 #[post("/invitations")]
 pub(crate) async fn invite(
-    _may: MayAdmin<Membership>,
+    _may: MayAdmin<NewInvitation>,
     query: Query<InvitationQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {

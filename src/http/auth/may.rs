@@ -45,6 +45,8 @@ pub(crate) trait Target: Sized {
 pub(crate) struct WholeNode;
 /// See [`Resource::Membership`].
 pub(crate) struct Membership;
+/// See [`Resource::Invitation`].
+pub(crate) struct NewInvitation;
 /// See [`Resource::OwnerKey`].
 pub(crate) struct OwnerKeyExport;
 /// The bucket in `/-/buckets/{bucket}`, as a whole.
@@ -70,6 +72,7 @@ macro_rules! targets {
 targets! {
     WholeNode: |_| Ok(Self), |_| Resource::Node;
     Membership: |_| Ok(Self), |_| Resource::Membership;
+    NewInvitation: |_| Ok(Self), |_| Resource::Invitation;
     OwnerKeyExport: |_| Ok(Self), |_| Resource::OwnerKey;
     WholeBucket: |request| bucket_in(request).map(Self), |Self(name)| Resource::Bucket(name);
     PartOfBucket: |request| bucket_in(request).map(Self), |Self(name)| Resource::PartOf(name);

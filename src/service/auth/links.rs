@@ -127,6 +127,7 @@ impl Service {
             | Resource::PartOf(_)
             | Resource::Node
             | Resource::Membership
+            | Resource::Invitation
             | Resource::OwnerKey => None,
         };
         Ok(claimed.filter(|(_, needed)| *needed == target).map(|(shared, _)| shared).ok_or(Denial::Link(Invalid::Unknown))?)

@@ -106,7 +106,7 @@ impl Principal {
                 Ok(Exposure::Unguarded)
             }
             (Self::Everybody, _) => Ok(Exposure::Public),
-            (Self::AdminSession | Self::Root | Self::Issued(_), Resource::OwnerKey) => Err(Denial::NeedsAdminKey),
+            (Self::AdminSession | Self::Root | Self::Issued(_), Resource::Invitation | Resource::OwnerKey) => Err(Denial::NeedsAdminKey),
             (Self::Root | Self::Issued(_), Resource::Membership) => Err(Denial::NeedsAdminKey),
             (Self::Admin | Self::AdminSession | Self::Root, _) => Ok(Exposure::Private),
             (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
@@ -142,7 +142,7 @@ impl Shared {
 fn is_in_scope(scope: &KeyScope, right: Right, resource: Resource<'_>) -> bool {
     match resource {
         Resource::Node | Resource::Blob(_) => scope.allows_everywhere(right),
-        Resource::Membership | Resource::OwnerKey => false,
+        Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
         Resource::Bucket(bucket) => scope.allows_bucket(right, bucket),
         Resource::PartOf(bucket) if right == Right::Read => {
             [Right::Get, Right::List, Right::Create, Right::Delete].into_iter().any(|right| scope.allows_part_of(right, bucket))

@@ -27,7 +27,7 @@ fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_netwo
         assert!(!session.contains(key.split_once(':').unwrap().1));
         assert_eq!(node.ask(&session, "GET", "/-/whoami").json(), node.ask(&key, "GET", "/-/whoami").json());
         assert_eq!(node.ask(&session, "GET", "/app/a?x-id=GetObject").text(), "a");
-        for path in ["/-/sessions", "/-/secret", "/-/backup"] {
+        for path in ["/-/sessions", "/-/secret", "/-/backup", "/invitations", "/invitations?owner=ada"] {
             node.ask(&session, "POST", path).problem(403);
         }
     }

@@ -146,9 +146,8 @@ fn a_node_is_invited_and_expelled() {
     let browser = Browser::at(&founder.url("/#/network"));
     sign_in(&browser, &founder.admin_key(), "");
     browser.press("Invite");
-    browser.press("Create invitation");
-    browser.says("dialog", "gossip-cdn node --join");
-    let guest = Node::start(&["--join", &browser.text("dialog li:last-child code")]);
+    browser.says("dialog", "gossip-cdn member invite");
+    let guest = Node::start(&["--join", &founder.invitation()]);
     browser.press("Close");
     browser.press("Expel");
     browser.says("dialog", "all issued keys end");
