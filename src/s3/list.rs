@@ -187,7 +187,7 @@ pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipar
             Resource::Listing(call.service.buckets.owner, &bucket, &listing.prefix),
         )?;
     }
-    let uploads = call.service.multipart.list(call.freshness(), &bucket, &listing.prefix).await?;
+    let uploads = call.service.multipart.list(&call.principal(), call.freshness(), &bucket, &listing.prefix).await?;
     let uploads =
         Vec::from_iter(uploads.into_iter().map(|(upload, begun)| (upload.object.key, upload.id.to_string(), begun.min(call.now()))));
     // A folder is an entry without an id.

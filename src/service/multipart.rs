@@ -24,7 +24,6 @@ use gossip_cdn_protocol::io::Write;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::blocks::upload::{ClientPart, Digests, Upload, UploadId, UploadPart};
 use gossip_cdn_protocol::model::condition::Change;
-use gossip_cdn_protocol::model::grant::IssuedKey;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, ChecksumType};
@@ -86,18 +85,34 @@ pub fn parse_id(text: &str) -> Result<UploadId, Error> {
     text.parse().map_err(|_| Error::UnknownUpload)
 }
 
+/// Whether a client that may upload has begun this upload, or may continue those of others.
+fn may_continue(client: &Principal, upload: &Upload) -> bool {
+    let Some(issued) = client.issued_key() else { return true };
+    let has_begun = upload.charged_to.is_some_and(|charged| charged.key == issued.id.0);
+    has_begun || issued.scope.allows(Right::Write, &upload.object.bucket, &upload.object.key)
+}
+
 impl MultipartUploads {
     pub(crate) fn new(store: Store, blobs: Blobs, buckets: Buckets) -> Self {
         Self { store, blobs: Arc::new(blobs), buckets, locks: Arc::default(), permits: Permits::new() }
     }
 
     /// The open uploads whose keys are in that bucket and begin with `prefix`, each with its beginning.
-    pub async fn list(&self, freshness: &Freshness, bucket: &str, prefix: &str) -> Result<Vec<(Upload, WallTime)>, Error> {
+    /// A client without the list right sees only those that it may continue.
+    pub async fn list(
+        &self,
+        client: &Principal,
+        freshness: &Freshness,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Vec<(Upload, WallTime)>, Error> {
         self.blobs.barriers.before_read(freshness, Resource::Bucket(bucket)).await?;
         let mut uploads = Vec::new();
         for (upload, version) in self.all()? {
             let is_wanted = upload.object.bucket == bucket && upload.object.key.starts_with(prefix);
-            if is_wanted && self.is_open(&upload)? && (upload.id.is_ordered() || !self.has_lost_its_node(upload.id).await?) {
+            let listing = Resource::Listing(self.buckets.owner, bucket, &upload.object.key);
+            let may_see = may_continue(client, &upload) || client.check(Right::List, listing).is_ok();
+            if is_wanted && may_see && self.is_open(&upload)? && (upload.id.is_ordered() || !self.has_lost_its_node(upload.id).await?) {
                 uploads.push((upload, version.date().time));
             }
         }
@@ -153,10 +168,8 @@ impl MultipartUploads {
     fn find_here(&self, NamedUpload { author, id, bucket, key }: NamedUpload<'_>) -> Result<Upload, Error> {
         let id = Some(parse_id(id)?).filter(|id| self.may_change(*id)).ok_or(Error::UnknownUpload)?;
         let (upload, _) = self.upload(id)?.ok_or(Error::UnknownUpload)?;
-        let began = |issued: &IssuedKey| upload.charged_to.is_some_and(|charged| charged.key == issued.id.0);
-        let may_touch = author.issued_key().is_none_or(|issued| began(issued) || issued.scope.allows(Right::Write, bucket, key));
         let is_named = upload.object.bucket == bucket && upload.object.key == key;
-        if may_touch && is_named && self.is_open(&upload)? { Ok(upload) } else { Err(Error::UnknownUpload) }
+        if may_continue(author, &upload) && is_named && self.is_open(&upload)? { Ok(upload) } else { Err(Error::UnknownUpload) }
     }
 
     /// Waits until this node has all ordered writes that concern an upload. Returns whether there may be any.

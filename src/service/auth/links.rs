@@ -58,6 +58,7 @@ impl Service {
     /// Signs a link that is valid for that many seconds. The caller has checked that the principal may read what it
     /// shares, or has just uploaded it.
     pub fn sign_link(&self, principal: &Principal, shared: &Shared, seconds: u64) -> Result<SignedLink, Error> {
+        self.authorize_sharing(principal, shared)?;
         let creator = self.creator(principal)?;
         let (identity, random) = (self.store.identity(), clock::random_bytes().map_err(Error::internal)?);
         let claims = LinkClaims {
@@ -158,6 +159,19 @@ impl Service {
             (Ok(()), Creator::Issued(id)) => self.check_key(id).await,
             (verdict, _) => Ok(verdict),
         }
+    }
+
+    /// Checks that a key may let others read in a bucket. The rights to get and to list do not include that.
+    fn authorize_sharing(&self, principal: &Principal, shared: &Shared) -> Result<(), Error> {
+        let Some(key) = principal.issued_key() else { return Ok(()) };
+        let may_share = match shared {
+            Shared::Folder { bucket, prefix } => key.scope.allows(Right::Read, bucket, prefix),
+            Shared::Blob(blob) => match self.object_of(*blob)? {
+                Some(object) => key.scope.allows(Right::Read, &object.bucket, &object.key),
+                None => !blob.is_of_key(),
+            },
+        };
+        if may_share { Ok(()) } else { Err(Denial::Lacks(Right::Read).into()) }
     }
 
     fn end_of_link(&self, creator: &Principal, seconds: u64) -> Result<WallTime, Error> {

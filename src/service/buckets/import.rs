@@ -33,7 +33,7 @@ impl Service {
         if state.is_running {
             return Ok(());
         }
-        for (upload, _) in self.multipart.list(&Freshness::latest(), bucket, "").await? {
+        for (upload, _) in self.multipart.list(&Principal::Admin, &Freshness::latest(), bucket, "").await? {
             if upload.object.imported.is_some() {
                 self.multipart
                     .abort(NamedUpload { author: &Principal::Admin, id: &upload.id.to_string(), bucket, key: &upload.object.key })

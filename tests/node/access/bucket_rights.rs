@@ -143,3 +143,40 @@ fn a_key_for_purges_cannot_make_a_bucket_of_that_name_at_any_node() {
         assert_eq!(node.ask(&node.issue(&[may]), "PUT", path).status, 201, "{may}");
     }
 }
+
+#[test]
+fn only_the_read_right_includes_sharing() {
+    let node = Node::locked();
+    node.write("/box/in/a", b"a");
+    let guid = node.guid_of("/box/in/a");
+    for (may, status) in [("get:box", 403), ("get,list,write:box", 403), ("get,list", 403), ("read:box/in/", 201)] {
+        let key = node.issue(&[may]);
+        for query in ["bucket=box&key=in/a", "bucket=box&key=in/", &format!("blob={guid}")] {
+            assert_eq!(node.ask(&key, "POST", &format!("/shares?{query}")).status, status, "{may} {query}");
+        }
+        for body in [r#"{"bucket": "box", "key": "in/a"}"#, r#"{"bucket": "box", "key": "in/"}"#] {
+            let answer = node.ask_with(&key, "POST", "/-/links", &[("content-type", "application/json")], Some(body.as_bytes()));
+            assert_eq!(answer.status, status, "{may} {body}");
+        }
+    }
+}
+
+#[test]
+fn a_key_that_may_only_upload_lists_only_its_own_unfinished_uploads() {
+    let node = Node::locked();
+    node.write("/bob/a", b"a");
+    let s3 = |key: &str, method: &str, path: &str| {
+        let answer = node.ask_with(key, method, path, &[("x-amz-user-agent", "test")], (method == "POST").then_some(b""));
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        answer.text()
+    };
+    s3(&node.admin_key(), "POST", "/bob/foreign/a?uploads");
+    for (may, sees_others) in [("create:bob", false), ("put,get:bob", false), ("create,list:bob", true), ("write:bob", true)] {
+        let key = node.issue(&[may]);
+        s3(&key, "POST", "/bob/mine/a?uploads");
+        for path in ["/bob?uploads", "/bob?uploads&delimiter=/"] {
+            let listed = s3(&key, "GET", path);
+            assert_eq!((listed.contains("mine/"), listed.contains("foreign/")), (true, sees_others), "{may} {path}");
+        }
+    }
+}

@@ -73,6 +73,9 @@ impl Service {
     ) -> Result<(StoredLink, LinkSecret), Error> {
         let LinkOptions { name, seconds, password, may_read, quota } = options;
         let until = self.end_of_link(principal, seconds)?;
+        if may_read {
+            self.authorize_sharing(principal, shared)?;
+        }
         if quota.is_some() {
             self.authorize_upload_link(principal, shared)?;
         }
