@@ -109,7 +109,7 @@ export const buckets = {
   list: 'Allow listing', unlist: 'Forbid listing',
   listTitle: (name) => `Let everybody list ${name}?`, listText: 'Everybody can then see the names of all public files in this bucket, and download them as a zip.', listYes: 'Allow it',
   keepVersions: 'Keep versions for 30 days',
-  remove: 'Delete the bucket', removeTitle: (name) => `Delete the bucket ${name}?`, removeText: 'Only an empty bucket can be deleted.', removeYes: 'Delete it',
+  remove: 'Delete the bucket', removeTitle: (name) => `Delete the bucket ${name}?`, removeText: 'Its settings and its shared links end with it. A bucket that has files or a site cannot be deleted.', removeYes: 'Delete it',
   connect: 'Connect', connectTitle: (name) => `Connect to ${name}`, connectHint: 'Replace KEY_ID and SECRET with a key from the Keys tab.',
   endpoint: 'S3 endpoint', variables: 'Variables',
   siteHint: (name) => `This bucket holds the releases of a site. Change it with “gossip-cdn publish FOLDER ${name}”.`,

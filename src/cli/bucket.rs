@@ -438,6 +438,8 @@ pub(crate) fn links(client: &Client, bucket: &BucketResponse, preview: Option<&s
 async fn remove(screen: &Screen, client: &Client, bucket: String, recursive: bool, dry_run: bool) -> Result<(), CommandError> {
     let path = format!("/-/buckets/{bucket}");
     if recursive {
+        // No file is deleted if the bucket would have to stay, for example because it has a site.
+        client.perform(Method::DELETE, &format!("{path}?dry_run=true")).await?;
         let page: KeysResponse = client.json(&format!("{path}?limit=1")).await?;
         if page.bucket.keep_versions != "off" && !page.objects.is_empty() {
             return Err(CommandError::Conflict(format!(

@@ -84,6 +84,15 @@ pub(crate) struct NewBucket {
     consistency: Option<Consistency>,
 }
 
+/// How to remove a bucket.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct RemovalQuery {
+    /// Only check that the bucket could be removed if it were empty, and change nothing.
+    dry_run: bool,
+}
+
 /// Lists the buckets.
 #[utoipa::path(tag = "buckets", params(NamesQuery, StaleQuery),
     responses((status = 200, description = "A page of buckets", body = BucketsResponse),
@@ -167,23 +176,27 @@ pub(crate) async fn change_bucket(
         service.buckets.check_configure(&name, apply).await?;
     } else {
         service.buckets.configure(&name, apply).await?;
-        service.refresh_sites()?;
     }
     Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
 }
 
 /// Removes an empty bucket. If the bucket has a quota, or is public or eventual, this also needs the admin right.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), RemovalQuery),
     responses((status = 204, description = "The bucket was removed"),
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
-        (status = 409, description = "The bucket is not empty", content_type = "application/problem+json")))]
+        (status = 409, description = "The bucket is not empty, or a site or an access log needs it", content_type = "application/problem+json")))]
 #[delete("/-/buckets/{bucket}")]
 pub(crate) async fn remove_bucket(
     May(WholeBucket(name)): MayDelete<WholeBucket>,
     request: HttpRequest,
+    query: Query<RemovalQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.buckets.remove(&auth::principal(&request), &name).await?;
+    if query.dry_run {
+        service.buckets.check_remove(&auth::principal(&request), &name).await?;
+    } else {
+        service.buckets.remove(&auth::principal(&request), &name).await?;
+    }
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -200,8 +213,9 @@ impl BucketChange {
         }
         if self.public == Some(false) && self.prefix.is_empty() {
             config.policy = None;
-            if config.has_releases() && config.site.take().is_some_and(|site| !site.origins.is_empty() || !site.rules.is_empty()) {
-                return invalid("The bucket's site has origins or rules, which would be lost. Remove it with `gossip-cdn site rm` first.");
+            if config.has_releases() {
+                let why = "This bucket is private, but its site is not. `gossip-cdn site rm` ends the site, with its host names and rules.";
+                return Err(Error::BucketState(why.to_owned()));
             }
         }
         if self.public == Some(false) && config.policy_in_force().touches(&self.prefix) {

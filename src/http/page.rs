@@ -141,7 +141,7 @@ fn newest(blobs: &[BlobResponse], more: bool) -> String {
 }
 
 fn buckets(service: &Service) -> Result<String, Error> {
-    let found = service.buckets.list("", "", BUCKETS + 1)?;
+    let found = service.buckets.list_visible("", "", BUCKETS + 1)?;
     let entry = |name: &str| format!("<li><a href=\"{}\">{}</a></li>", Text(&path_of(name, "")), Text(name));
     let shown: String = found.iter().take(BUCKETS).map(|bucket| entry(&bucket.name)).collect();
     let rest = if found.len() > BUCKETS { "<p class=\"soft\">All of them: <a href=\"/-/buckets\">/-/buckets</a></p>" } else { "" };

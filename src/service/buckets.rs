@@ -9,6 +9,7 @@
 //!    private one.
 //! 4. Settings can still be concurrent, after two histories have met or among the nodes of a guest without a vote. The
 //!    stricter ones then apply: see [`BucketSettings::of`].
+//! 5. A bucket is not removed while it has a site. Lists leave it out if it only holds the settings of a cache.
 
 mod config;
 mod import;
@@ -93,7 +94,8 @@ impl Bucket {
 }
 
 impl Service {
-    /// Like [`Buckets::list`], but as fresh as the request needs, and only the buckets in which its key has a right.
+    /// Like [`Buckets::list_visible`], but as fresh as the request needs,
+    /// and only the buckets in which its key has a right.
     pub async fn buckets_of(
         &self,
         principal: &Principal,
@@ -104,14 +106,17 @@ impl Service {
         // No permission names the empty bucket, so this check succeeds only for a key that covers all buckets.
         let limited = principal.issued_key().filter(|_| principal.check(Right::Read, Resource::PartOf("")).is_err());
         let read = || {
-            let Some(key) = limited else { return self.buckets.list(prefix, after, limit) };
+            let Some(key) = limited else { return self.buckets.list_visible(prefix, after, limit) };
             let mut found = BTreeMap::new();
             for name in key.scope.buckets() {
                 let buckets = match name.strip_suffix('*') {
                     Some(start) if start.starts_with(prefix) || prefix.starts_with(start) => {
-                        self.buckets.list(start.max(prefix), after, limit)?
+                        self.buckets.list_visible(start.max(prefix), after, limit)?
                     }
-                    None if name.starts_with(prefix) && name > after => Vec::from_iter(self.buckets.bucket(name)?),
+                    None if name.starts_with(prefix) && name > after => match self.buckets.bucket(name)? {
+                        Some(bucket) if !self.buckets.is_only_cache(&bucket)? => vec![bucket],
+                        Some(_) | None => continue,
+                    },
                     Some(_) | None => continue,
                 };
                 found.extend(buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)));
@@ -172,6 +177,30 @@ impl Buckets {
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
     pub fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, StoreError> {
         self.store.buckets(self.owner, prefix, after, limit)?.iter().filter_map(|name| self.bucket(name).transpose()).collect()
+    }
+
+    /// Like [`Self::list`], without the buckets that only hold the settings of a cache.
+    pub fn list_visible(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, StoreError> {
+        let mut visible = Vec::new();
+        let mut after = after.to_owned();
+        while visible.len() < limit {
+            let page = self.list(prefix, &after, limit - visible.len())?;
+            let Some(last) = page.last() else { break };
+            after.clone_from(&last.name);
+            for bucket in page {
+                if !self.is_only_cache(&bucket)? {
+                    visible.push(bucket);
+                }
+            }
+        }
+        Ok(visible)
+    }
+
+    /// Whether a bucket has no objects, and no settings but a site that sends all requests to origins.
+    fn is_only_cache(&self, bucket: &Bucket) -> Result<bool, StoreError> {
+        let Some(site) = bucket.config.site.as_ref().filter(|site| site.has_only_origins()) else { return Ok(false) };
+        let only_site = BucketConfig { site: Some(site.clone()), ..BucketConfig::default() };
+        Ok(bucket.config == only_site && !self.store.has_objects(self.owner, &bucket.name)?)
     }
 
     /// Whether any key of a bucket begins with `prefix`. The empty prefix is a folder as soon as the bucket exists.
@@ -302,21 +331,34 @@ impl Buckets {
         Ok(if becomes_strong { Edit::WriteIfEmpty(settings) } else { Edit::Write(settings) })
     }
 
-    /// Removes an empty bucket. Its settings are removed too, so unless they are the defaults, the author needs the
-    /// admin right.
+    /// Removes an empty bucket that no site and no access log needs. Its settings are removed too, so unless they are
+    /// the defaults, the author needs the admin right.
     pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
         let decide = |record: &Record| {
+            let bucket = Bucket::with(&self.store, self.owner, name, record)?.ok_or(Error::UnknownBucket)?;
+            // The error for a bucket with objects advises deleting them, which would destroy a site.
+            check_no_site(&bucket)?;
             self.check_empty(name)?;
-            let settings = BucketSettings::of(record).ok_or(Error::UnknownBucket)?;
-            let may = settings.config == BucketConfig::default() || author.check(Right::Admin, Resource::Bucket(name)).is_ok();
-            if may {
-                access_logs::check_settings(&self.owner_settings()?, name, &BucketConfig::default()).map(|()| Edit::Delete)
-            } else {
-                Err(Denial::HasSettings.into())
-            }
+            self.check_loss_of_settings(author, &bucket)?;
+            Ok(Edit::Delete)
         };
         self.blobs.barriers.pass().await?;
         self.edit(name, decide).await.map(drop)
+    }
+
+    /// Fails if [`Self::remove`] would refuse the bucket even after its objects were deleted. Writes nothing.
+    pub async fn check_remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
+        self.blobs.barriers.pass().await?;
+        let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        check_no_site(&bucket)?;
+        self.check_loss_of_settings(author, &bucket)
+    }
+
+    fn check_loss_of_settings(&self, author: &Principal, bucket: &Bucket) -> Result<(), Error> {
+        if bucket.config != BucketConfig::default() && author.check(Right::Admin, Resource::Bucket(&bucket.name)).is_err() {
+            return Err(Denial::HasSettings.into());
+        }
+        access_logs::check_settings(&self.owner_settings()?, &bucket.name, &BucketConfig::default())
     }
 
     pub(crate) fn owner_settings(&self) -> Result<OwnerSettings, Error> {
@@ -362,6 +404,16 @@ impl Buckets {
 /// This node's record of a bucket's settings. It is empty if there is none.
 fn settings_record(store: &Store, owner: OwnerId, bucket: &str) -> Result<Record, StoreError> {
     Ok(store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default())
+}
+
+fn check_no_site(Bucket { name, config, .. }: &Bucket) -> Result<(), Error> {
+    if config.site.is_none() {
+        return Ok(());
+    }
+    Err(Error::BucketState(format!(
+        "Removing this bucket would end the site {name}, with its host names and rules. If you want that, run \
+         `gossip-cdn site rm {name}` first."
+    )))
 }
 
 /// Explains why a change of the settings needs an empty bucket.

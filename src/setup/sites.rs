@@ -36,6 +36,7 @@ pub(crate) async fn prepare(service: &Service, sites: &mut BTreeMap<String, Site
 
 async fn stored_form(service: &Service, name: &str, mut site: SiteSettings) -> Result<SiteSettings, Error> {
     check_logins(&site)?;
+    service.check_no_upload_link(name).await?;
     let mut old_rules = service.buckets.bucket(name)?.and_then(|bucket| bucket.config.site).unwrap_or_default().rules;
     let hashing = tokio::task::spawn_blocking(move || {
         for rule in &mut site.rules {

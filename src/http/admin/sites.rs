@@ -268,6 +268,7 @@ async fn store(
     };
     service.catch_up_on_sites().await?;
     service.buckets.check_configure_even_if_new(name, configure).await?;
+    service.check_no_upload_link(name).await?;
     if is_dry_run {
         return Ok(HttpResponse::Ok().json(RolloutResponse::default()));
     }

@@ -126,6 +126,12 @@ impl Lifecycle {
         self.rules_for(key).filter_map(|rule| rule.upload_days).min().map(|days| after(begun, days))
     }
 
+    /// Whether a rule may delete the current version of a key that begins with `prefix`.
+    pub fn may_delete_under(&self, prefix: &str) -> bool {
+        let mut deleting = self.0.iter().filter(|rule| !rule.is_disabled && (rule.days.is_some() || rule.date.is_some()));
+        deleting.any(|rule| prefix.starts_with(rule.prefix()) || rule.prefix().starts_with(prefix))
+    }
+
     fn rules_for(&self, key: &str) -> impl Iterator<Item = &Rule> {
         self.0.iter().filter(move |rule| !rule.is_disabled && key.starts_with(rule.prefix()))
     }

@@ -3,6 +3,7 @@
 use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::events::EventRule;
+use gossip_cdn_protocol::model::bucket::site::RELEASE_PREFIX;
 
 use crate::Error;
 use crate::auth::Denial;
@@ -30,6 +31,11 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
         refuse("Only a strong bucket can be a site with releases. The site of an eventual one needs files = \"bucket\".")
     } else if after.has_releases() && (!after.public.is_empty() || after.policy.is_some()) {
         refuse("The bucket of a site with releases cannot be public or have a policy, because its rules and passwords would not apply.")
+    } else if expires_releases(after) && !expires_releases(before) {
+        refuse(
+            "A lifecycle rule of this bucket would delete the live release of its site. Give the rule a prefix outside -/, or use \
+             another bucket.",
+        )
     } else if before.lock.is_some() && !after.keeps_versions() {
         // The AWS provider 6.46 of OpenTofu looks for these words when it destroys a bucket.
         refuse("An Object Lock configuration is present on this bucket, so the versioning state cannot be changed.")
@@ -40,6 +46,10 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
     } else {
         Ok(())
     }
+}
+
+fn expires_releases(config: &BucketConfig) -> bool {
+    config.has_releases() && config.lifecycle.may_delete_under(RELEASE_PREFIX)
 }
 
 /// The configuration of a bucket that has no settings in force, and with which it is created again. It keeps the quota

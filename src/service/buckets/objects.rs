@@ -61,6 +61,11 @@ impl Buckets {
 
     /// Deletes the object with that GUID.
     pub async fn delete(&self, author: &Principal, bucket: &str, blob: BlobId, options: &WriteOptions) -> Result<Written, Error> {
+        if blob == self.id(bucket, "") {
+            let why =
+                "This GUID names the settings of a bucket, with its site and its locks. To remove the bucket, use `gossip-cdn bucket rm`.";
+            return Err(Error::BucketState(why.to_owned()));
+        }
         let write = Write { bucket: Some(bucket.to_owned()), ..options.write(Some(blob), Change::Delete) };
         let result = self.write(author, bucket, &RequiredBucket::Existing, &write, None).await;
         if matches!(result, Ok(_) | Err(Error::Deleted(_))) {

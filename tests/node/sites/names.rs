@@ -15,7 +15,7 @@ fn a_preview_has_its_own_name_and_leaves_the_live_release_alone() {
     let preview = node.get_with("/", &[("host", "PR-7.try.example.org")]);
     assert_eq!((preview.text().as_str(), preview.header("x-robots-tag")), ("draft", "noindex"));
     assert_eq!((visit(&node, "/").text().as_str(), node.get_with("/", &[("host", "pr-8.try.example.org")]).status), ("live", 404));
-    admin(&node, &["bucket", "private", "site"]).expect(0);
+    admin(&node, &["site", "rm", "site"]).expect(0);
     admin(&node, &["publish", draft.path(), "site", "--preview", "pr-7"]).expect(4);
     assert_ne!(visit(&node, "/").text(), "live");
 }

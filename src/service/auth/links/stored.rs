@@ -16,6 +16,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::stored_link::{LinkId, LinkSecret, StoredLink};
 use gossip_cdn_protocol::model::grant::{Invalid, MAX_NAME, MAX_SECRET, Secret, is_key_name};
 use gossip_cdn_protocol::model::owner::system::SystemRecord;
+use gossip_cdn_schema::keys::path_of;
 use tokio::task::spawn_blocking;
 
 use super::{LinkVisit, folder_length};
@@ -129,6 +130,26 @@ impl Service {
             Err(Invalid::Revoked) => Ok(()),
             Err(_) => Err(Error::NotFound("no-link", "There is no such link. `gossip-cdn share ls` lists them.".to_owned())),
         }
+    }
+
+    /// Fails if giving a bucket a site would stop a link that takes uploads into it.
+    pub async fn check_no_upload_link(&self, bucket: &str) -> Result<(), Error> {
+        if self.buckets.bucket(bucket)?.is_none_or(|bucket| bucket.config.site.is_some()) {
+            return Ok(());
+        }
+        let folder = path_of(bucket, "");
+        for (link, validity) in self.checked_links().await? {
+            if validity.is_ok() && link.quota.is_some() && link.path.starts_with(&folder) {
+                let id = link.id();
+                let why = format!(
+                    "A site would stop the link that takes uploads into {}. Give the site another name, or run \
+                     `gossip-cdn share revoke {id}` first.",
+                    link.path
+                );
+                return Err(Error::Conflict("upload-link", why));
+            }
+        }
+        Ok(())
     }
 
     /// The proof that stands in for a link's password; `None` if it has none. Only a client that has proved the password
