@@ -26,6 +26,7 @@ use gossip_cdn_schema::health::Storage;
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::PlacementResponse;
+use gossip_cdn_schema::site::admin::HostsResponse;
 use gossip_cdn_schema::site::requests::AccessLogsResponse;
 use gossip_cdn_schema::site::traffic::TrafficResponse;
 use gossip_cdn_schema::status::{JobState, StatusResponse};
@@ -155,6 +156,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     findings.extend(unfinished_imports(client).await);
     findings.extend(origins::check(&status.cache));
     findings.extend(dns::check(client).await);
+    findings.extend(refused_hosts(client).await);
     findings.extend(access_logs(client).await);
     findings.extend(status.bootstraps.iter().map(|(address, registered)| bootstrap(address, *registered)));
     findings.extend([exposed, plain_keys, certificate, failed_jobs].into_iter().filter_map(|check| check(&status)));
@@ -255,6 +257,17 @@ async fn access_logs(client: &Client) -> Option<Finding> {
     let dropped = (dropped_log_lines > 0).then(|| format!("the access logs of the last hour lack {dropped_log_lines} lines"));
     let detail = log_errors.into_iter().next().or(dropped)?;
     Some(Finding::warning("logs", detail, "check the buckets in `gossip-cdn access-log ls`, and their quotas"))
+}
+
+/// A node that was cut off when the first site was created reports its clients' names only afterwards.
+async fn refused_hosts(client: &Client) -> Option<Finding> {
+    let HostsResponse { used, restricted, .. } = client.json("/-/hosts").await.ok()?;
+    if !restricted || used.is_empty() {
+        return None;
+    }
+    let detail =
+        format!("clients with a key have used these names, which are now refused: {}", Vec::from_iter(used.into_keys()).join(", "));
+    Some(Finding::warning("hosts", detail, "declare them with `gossip-cdn host add`, or give them up with `gossip-cdn host rm`"))
 }
 
 async fn unfinished_imports(client: &Client) -> Option<Finding> {

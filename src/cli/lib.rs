@@ -124,6 +124,9 @@ pub enum ClientCommand {
     /// Issue, list and revoke access keys, and log in with one
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
+    /// Set the host names under which all nodes serve the APIs and the console
+    #[command(subcommand, after_help = "Example: gossip-cdn host add s3.example.org")]
+    Host(site::hosts::HostCommand),
     /// Create, list and revoke links that open a file or a folder without a key, or take uploads
     #[command(
         after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 24h\n         gossip-cdn share photos/2026 --upload 10GB --read"
@@ -266,6 +269,7 @@ pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
         ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
         ClientCommand::Site(command) => site::run(&screen, command).await,
+        ClientCommand::Host(command) => site::hosts::run(&screen, command).await,
         ClientCommand::Traffic(arguments) => site::traffic::run(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Versions(arguments)) => files::inspect::versions(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Holders(arguments)) => files::inspect::holders(&screen, arguments).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod access_logs;
 pub(crate) mod dns;
+pub(crate) mod hosts;
 pub(crate) mod purge;
 pub(crate) mod releases;
 pub(crate) mod tail;

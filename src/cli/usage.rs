@@ -19,7 +19,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Servers", &["demo", "node", "bootstrap"]),
     ("Files", &["put", "get", "ls", "cp", "mv", "rm", "du", "share"]),
     ("Web sites and caches", &["publish", "site", "traffic"]),
-    ("Setup", &["bucket", "key", "import", "setup"]),
+    ("Setup", &["bucket", "key", "host", "import", "setup"]),
     ("Operation", &["doctor", "status", "member", "disk", "data", "backup", "restore"]),
     ("Other commands", &["message", "completions"]),
 ];

@@ -55,7 +55,7 @@ use gossip_cdn_runtime::relays::{Relay, keep_standbys};
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::events::Streams;
-use gossip_cdn_server::guard::{Guards, Hosts, Origins};
+use gossip_cdn_server::guard::{Guards, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::admin::disks::release_inherited_files;
@@ -624,7 +624,7 @@ fn serve(
 ) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Clone + Send + use<>, Arc<Sites>), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
-    let (own_names, max_waiting) = (settings.own_names.clone(), settings.max_requests);
+    let max_waiting = settings.max_requests;
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone());
     let (own_service, proxies) = (service.clone(), config.trusted_proxies.clone());
     let relay = Relay::new(driver.clone(), config.relay_rate);
@@ -640,12 +640,11 @@ fn serve(
         older_network,
     ));
     let streams = state.streams.clone();
-    let hosts = Hosts::new(own_names);
+    let first = service();
     let origins = Origins::new(config.allow_origin.iter().chain(&config.public_url).cloned());
-    let guards = Data::new(Guards { hosts, origins });
+    let guards = Data::new(Guards { hosts: first.sites.api_names.clone(), origins });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
-    let first = service();
     edge.traffic.refresh_logs(&first);
     let sites = open_sites(&first, &edge.cache, renewed.clone())?;
     let (records, served) = (first.sites, Data::from(Arc::clone(&sites)));

@@ -13,8 +13,9 @@ use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_s3 as s3;
 use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::guard::{self, Guards};
+use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::note;
+use gossip_cdn_server::request::{client_of, key_of, note};
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::sites::SiteName;
@@ -56,9 +57,19 @@ pub(super) async fn route(
         let answer = Box::pin(asked.answer(request.request())).await;
         return Ok(request.into_response(answer));
     }
-    if let Err(problem) = check_api_host(request.request(), &guards) {
-        return Ok(request.error_response(problem));
+    // No browser has the TLS key of a node.
+    if gossip::caller_of(request.request()).is_none() {
+        if let Err(problem) = guard::check_host(request.head()) {
+            return Ok(request.error_response(problem));
+        }
+        if let Some(name) = guards.hosts.unreserved_name(request.head()).filter(|_| request.path() != "/healthz") {
+            return Box::pin(serve_undeclared_name(&name, &guards, request, next)).await;
+        }
     }
+    serve_api(&guards, request, next).await
+}
+
+async fn serve_api(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     if request.version() == Version::HTTP_2 {
         // A browser reuses a connection for other names in its certificate. With this status, it opens a new one.
         return Ok(request.error_response(Problem::new(
@@ -67,30 +78,41 @@ pub(super) async fn route(
             "This host name needs its own connection.",
         )));
     }
-    let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else { return dispatch(&guards, request, next).await };
+    let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else { return dispatch(guards, request, next).await };
     let mut answer = match *request.method() {
         Method::OPTIONS => ServiceResponse::new(request.into_parts().0, cors.preflight()),
         // The native API takes no writes from other origins, so this is an unsigned request of an S3 client.
         _ if !request.method().is_safe() && guards.origins.check(request.head()).is_err() => Box::pin(s3::serve(request)).await?,
-        _ => Box::pin(dispatch(&guards, request, next)).await?,
+        _ => Box::pin(dispatch(guards, request, next)).await?,
     };
     cors.apply(answer.headers_mut());
     Ok(answer)
 }
 
-/// Checks that the APIs and the console may answer under the request's host name. At a node with sites, that
-/// must be a name that no site can get. Otherwise a site's script could later read what the console has stored there.
-fn check_api_host(request: &HttpRequest, guards: &Guards) -> Result<(), Problem> {
-    // No browser has the TLS key of a node.
-    if gossip::caller_of(request).is_some() {
-        return Ok(());
+/// Answers under a host name that is not declared for the API, so that a site could get it. A node with sites refuses,
+/// because a site's script could later read what the console has stored there. Any other node notes the name if the
+/// client has a key, so that the first site does not cut that client off.
+async fn serve_undeclared_name(
+    name: &str,
+    guards: &Guards,
+    mut request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> actix_web::Result<ServiceResponse> {
+    let service = request.extract::<Data<Service>>().await?;
+    let is_s3 = s3::is_s3(request.request());
+    if service.sites.has_hosted() {
+        let why = format!(
+            "Neither a site nor the API has the host name {name:.253}. An admin can give it to the API with `gossip-cdn host add`."
+        );
+        return Ok(if is_s3 { request.into_response(s3::misdirected(&why)) } else { request.error_response(guard::misdirected(why)) });
     }
-    guard::check_host(request.head())?;
-    let sites = request.app_data::<Data<Service>>().map(|service| &service.sites);
-    if sites.is_none_or(|sites| sites.has_hosted()) && request.path() != "/healthz" {
-        guards.hosts.check_reserved(request.head())?;
+    let answer = serve_api(guards, request, next).await?;
+    // A presigned URL counts. A shared link does not, because its holder could send it under any name.
+    let has_own_key = is_s3 || matches!(client_of(answer.request()), Client::Key(_));
+    if has_own_key && let Some(key) = key_of(answer.request()) {
+        Box::pin(service.note_used_host(name, &key)).await;
     }
-    Ok(())
+    Ok(answer)
 }
 
 /// Answers what only the nodes of one owner ask each other.

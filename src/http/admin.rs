@@ -7,6 +7,7 @@ pub(crate) mod disks;
 pub(crate) mod dns;
 pub(crate) mod events;
 pub(crate) mod health;
+pub(crate) mod hosts;
 pub(crate) mod invitations;
 pub(crate) mod members;
 pub(crate) mod metrics;

@@ -164,6 +164,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(admin::traffic::list_access_logs);
     routes.add(admin::traffic::put_access_log);
     routes.add(admin::traffic::remove_access_log);
+    routes.add(admin::hosts::list_hosts);
+    routes.add(admin::hosts::change_hosts);
     routes.add(admin::dns::show_dns);
     routes.add(admin::dns::check_delegation);
     routes.add(admin::dns::change_domain);

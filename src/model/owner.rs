@@ -17,6 +17,7 @@
 
 pub mod access_log;
 pub mod dns;
+pub mod hosts;
 pub mod system;
 
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,6 @@
 //! Maps service errors to S3 error codes and HTTP statuses.
 
+use actix_web::HttpResponse;
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::page::Text;
@@ -104,6 +105,12 @@ impl<E: Into<Error>> From<E> for ApiError {
         error.set_status_code(status);
         Self(error)
     }
+}
+
+/// The refusal of a request because of its host name, in the form whose message S3 clients show.
+pub fn misdirected(sentence: &str) -> HttpResponse {
+    let xml = format!("<Error><Code>MisdirectedRequest</Code><Message>{}</Message></Error>", Text(sentence));
+    HttpResponse::MisdirectedRequest().content_type("application/xml").insert_header(("cache-control", "no-store")).body(xml)
 }
 
 /// The error code in a response.

@@ -76,6 +76,7 @@ pub use self::bridge::serve;
 use self::bridge::utf8_headers::Verified;
 pub use self::buckets::cors::Cors;
 use self::buckets::{acl, cors, encryption, events, lifecycle, policy};
+pub use self::errors::misdirected;
 use self::errors::{ApiError, api_error};
 pub use self::minio::MinioRequest;
 pub use self::validation::{is_s3, may_be_forwarded};

@@ -24,17 +24,25 @@ use actix_web::http::uri::Authority;
 use actix_web::http::{StatusCode, Version, header};
 use actix_web::middleware::Next;
 use actix_web::web::Data;
+use parking_lot::RwLock;
 
 use crate::problem::Problem;
 
-/// The names that requests may use for this process, besides IP addresses and `localhost`.
+/// The names that requests may use for this process, besides IP addresses and `localhost`. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Hosts(Arc<[String]>);
+pub struct Hosts(Arc<RwLock<Vec<String>>>);
 
 impl Hosts {
     /// Allows `names`, with any port.
     pub fn new(names: impl IntoIterator<Item = String>) -> Self {
-        Self(names.into_iter().map(|name| normal(&name)).collect())
+        let hosts = Self::default();
+        hosts.replace(names);
+        hosts
+    }
+
+    /// Allows `names` in place of the present ones.
+    pub fn replace(&self, names: impl IntoIterator<Item = String>) {
+        *self.0.write() = names.into_iter().map(|name| normal(&name)).collect();
     }
 
     /// Whether `host`, an authority as `Host` carries it, is allowed.
@@ -47,14 +55,15 @@ impl Hosts {
         let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
         match address {
             Some(address) => address.parse::<Ipv6Addr>().is_ok(),
-            None => name.parse::<Ipv4Addr>().is_ok() || name == "localhost" || self.0.contains(&name),
+            None => name.parse::<Ipv4Addr>().is_ok() || name == "localhost" || self.0.read().contains(&name),
         }
     }
 
     /// The labels in front of an allowed name, unless `host` is allowed itself.
     pub fn subdomain(&self, host: &str) -> Option<String> {
         let (name, _) = split(host).filter(|_| !self.allow(host))?;
-        let bases = self.0.iter().map(String::as_str).chain(["localhost"]);
+        let names = self.0.read();
+        let bases = names.iter().map(String::as_str).chain(["localhost"]);
         bases.filter_map(|base| name.strip_suffix(base)?.strip_suffix('.')).min_by_key(|labels| labels.len()).map(str::to_owned)
     }
 
@@ -63,28 +72,25 @@ impl Hosts {
         if self.allow(host(request)?) {
             return Ok(());
         }
-        Err(misdirected(&valid_name(request)?, "does not accept requests for the host name"))
+        let name = valid_name(request)?;
+        Err(misdirected(format!(
+            "This node does not accept requests for the host name \"{name:.80}\". Use the node's IP address, or allow the name with --host."
+        )))
     }
 
-    /// Refuses a request for a name that a site could get. Unlike [`Self::check`], this allows `BUCKET.name`, and a
-    /// name without a dot, such as that of a container.
-    pub fn check_reserved(&self, request: &RequestHead) -> Result<(), Problem> {
-        let host = host(request)?;
+    /// The host name of a request, if a site could get it. No site can get an allowed name, `BUCKET.name`, or a name
+    /// without a dot, such as that of a container.
+    pub fn unreserved_name(&self, request: &RequestHead) -> Option<String> {
+        let host = host(request).ok()?;
         if self.allow(host) || self.subdomain(host).is_some() {
-            return Ok(());
+            return None;
         }
-        let name = valid_name(request)?;
-        if name.contains('.') {
-            Err(misdirected(&name, "has sites or origins, and neither they nor its API have the host name"))
-        } else {
-            Ok(())
-        }
+        host_name(request).filter(|name| name.contains('.'))
     }
 }
 
-fn misdirected(name: &str, why: &str) -> Problem {
-    let name: String = name.chars().take(80).collect();
-    let detail = format!("This node {why} {name:?}. Use the node's IP address, or allow the name with --host.");
+/// The refusal of a request because of its host name.
+pub fn misdirected(detail: String) -> Problem {
     Problem::new(StatusCode::MISDIRECTED_REQUEST, "host", detail)
 }
 
@@ -182,7 +188,8 @@ fn split(authority: &str) -> Option<(String, Option<u16>)> {
     Some((normal(parsed.host()), port))
 }
 
-fn normal(name: &str) -> String {
+/// A host name in lowercase, and without a final dot.
+pub fn normal(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
 

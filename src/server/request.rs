@@ -119,6 +119,11 @@ pub fn client_of(request: &HttpRequest) -> Client {
     identified.unwrap_or_else(|| Client::at(sender_of(request).address))
 }
 
+/// The id of the valid key that a request had. For a shared link, it is `link:` and the id of the link's creator.
+pub fn key_of(request: &HttpRequest) -> Option<String> {
+    request.extensions().get::<Details>()?.key.clone()
+}
+
 /// Records who has sent a request, and the id of their key. The connection now belongs to that client, unless it is
 /// that of another node.
 pub fn identify(request: &HttpRequest, (mut client, key): (Client, Option<String>)) {

@@ -4,6 +4,7 @@
 //! 2. A site never gets a name under which the node's API answers. Of two sites with one name, the first in the
 //!    alphabet has it.
 
+mod api_hosts;
 mod releases;
 mod rollback;
 
@@ -13,10 +14,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
+use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
+use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_protocol::{StoreError, WallTime};
+use gossip_cdn_server::guard::Hosts;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, sleep};
 
+use self::api_hosts::captures_api;
 use self::releases::ParsedObjects;
 pub use self::releases::{KeptFiles, LoadedRelease};
 use crate::{Error, Service};
@@ -56,10 +61,15 @@ pub struct SiteRecords {
     /// Whether this node has had a site with a domain since its start.
     has_hosted: AtomicBool,
     parsed: ParsedObjects,
+    /// The host names of the API: those of this node's configuration, and those of the network.
+    pub api_names: Hosts,
+    /// The names that clients have used at this node, and that the owner's settings do not have yet.
+    unsaved_hosts: Mutex<ApiHosts>,
 }
 
 #[derive(Default)]
 struct Table {
+    hosts: ApiHosts,
     by_name: BTreeMap<String, Arc<SiteRecord>>,
     by_domain: BTreeMap<String, Arc<SiteRecord>>,
 }
@@ -67,7 +77,15 @@ struct Table {
 impl SiteRecords {
     pub(crate) fn new() -> Self {
         let (table, refreshing, has_names, has_hosted) = Default::default();
-        Self { table, refreshing, has_names, has_hosted, parsed: ParsedObjects::new() }
+        Self {
+            table,
+            refreshing,
+            has_names,
+            has_hosted,
+            parsed: ParsedObjects::new(),
+            api_names: Hosts::default(),
+            unsaved_hosts: Mutex::default(),
+        }
     }
 
     /// What the host name that `host` gives leads to. It is called only if there are sites, and returns lowercase.
@@ -112,15 +130,14 @@ impl SiteRecords {
 }
 
 impl Service {
-    /// Fails if a site cannot have this host name, because the API or another site has it.
-    pub fn check_domain(&self, site: &str, name: &str) -> Result<(), Error> {
-        let taken = |why: &str| Err(Error::Conflict("domain-taken", format!("{name} {why}.")));
-        if self.is_own_name(name) {
-            return taken("is or covers a name of the node's own API, such as one in --host. Choose another one");
-        }
-        match self.sites.table.read().by_domain.get(name).filter(|other| other.name != site) {
-            Some(other) => taken(&format!("belongs to the site {}. Remove it there first", other.name)),
-            None => Ok(()),
+    /// Fails if a site cannot have this host name, because another site has it, or because clients would lose the API.
+    /// `hosts` are the names of the API as they will be when the site is stored.
+    pub fn check_domain(&self, hosts: &ApiHosts, site: &str, name: &str) -> Result<(), Error> {
+        let holder = self.sites.table.read().by_domain.get(name).map(|record| record.name.clone());
+        match holder {
+            Some(holder) if holder == site => Ok(()),
+            Some(holder) => Err(Error::Conflict("domain-taken", format!("{name} belongs to the site {holder}. Remove it there first."))),
+            None => self.check_api_keeps_its_names(hosts, name),
         }
     }
 
@@ -130,27 +147,37 @@ impl Service {
         Ok(self.refresh_sites()?)
     }
 
-    /// Reads the sites in the settings of all buckets again.
+    /// Reads the sites in the settings of all buckets again, and the host names of the API.
     pub fn refresh_sites(&self) -> Result<(), StoreError> {
         let _refreshing = self.sites.refreshing.lock();
-        let mut table = Table::default();
-        for bucket in self.buckets.list("", "", usize::MAX)? {
+        // In this order, no site is seen without the names that were declared before it.
+        let buckets = self.buckets.list("", "", usize::MAX)?;
+        let hosts = OwnerSettings::of(&self.store.blob(OwnerSettings::blob(self.buckets.owner))?.unwrap_or_default()).hosts;
+        let api_names = self.api_names_with(&hosts);
+        let mut table = Table { hosts, ..Table::default() };
+        for bucket in buckets {
             let Some(settings) = bucket.config.site else { continue };
             let record = SiteRecord { name: bucket.name, settings };
             let record = self.sites.named(&record.name).filter(|old| **old == record).unwrap_or_else(|| Arc::new(record));
-            for name in record.settings.names().filter(|name| !self.is_own_name(name)) {
+            for name in record.settings.names().filter(|name| !captures_api(name, &api_names)) {
                 table.by_domain.entry(name.clone()).or_insert_with(|| Arc::clone(&record));
             }
             table.by_name.insert(record.name.clone(), record);
         }
+        self.sites.api_names.replace(api_names);
         self.sites.has_hosted.fetch_or(!table.by_domain.is_empty(), Ordering::Relaxed);
         self.sites.has_names.store(!table.by_domain.is_empty(), Ordering::Relaxed);
         *self.sites.table.write() = table;
         Ok(())
     }
 
-    /// Does that whenever the store has changed, in at most a hundredth of the time. Never returns.
+    /// Keeps the sites and the host names of the API up to date. Never returns.
     pub async fn follow_sites(&self) {
+        tokio::join!(self.keep_refreshing(), Box::pin(self.keep_saving_used_hosts()));
+    }
+
+    /// Reads the sites whenever the store has changed, in at most a hundredth of the time.
+    async fn keep_refreshing(&self) {
         let mut read_at = None;
         loop {
             let (start, commits) = (Instant::now(), self.store.commits());
@@ -163,24 +190,9 @@ impl Service {
 
     /// Whether the script of a site or an origin may have run under that host name since that time.
     pub(crate) fn may_have_hosted(&self, host: &str, since: WallTime) -> bool {
-        let is_reserved = !host.contains('.') || self.is_own_name(host);
+        let was_declared = self.sites.table.read().hosts.declared.get(host).is_some_and(|declared| *declared <= since);
+        let is_reserved = !host.contains('.') || was_declared || captures_api(host, &self.settings.own_names);
         let was_restarted = u128::from(self.now().0.saturating_sub(since.0)) > self.uptime().as_millis();
         self.sites.find(|| Some(host.to_owned())).is_some() || !is_reserved && (self.sites.has_hosted() || was_restarted)
     }
-
-    fn is_own_name(&self, name: &str) -> bool {
-        captures_api(name, &self.settings.own_names)
-    }
-}
-
-/// Whether a name, which may start with `*.`, stands for an address, `localhost`, or one of the node's own names.
-fn captures_api(name: &str, own_names: &[String]) -> bool {
-    // Browsers take any name that ends in a number for an address.
-    let is_address = name.rsplit('.').next().is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
-    is_address || name == "localhost" || own_names.iter().any(|own| covers(name, own))
-}
-
-/// Whether a name, which may start with `*.`, stands for that host.
-fn covers(name: &str, host: &str) -> bool {
-    name == host || name.strip_prefix("*.").is_some_and(|parent| host.split_once('.').is_some_and(|(_, rest)| rest == parent))
 }

@@ -20,9 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_cdn_platform::password;
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::object::check_place;
+use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, Webhook};
 use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_schema::setup::webhooks::WebhookRequest;
+use gossip_cdn_schema::site::admin::HostsChange;
 use gossip_cdn_service::admin::access_logs::prepare_target;
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 use gossip_cdn_service::buckets::BucketConfig;
@@ -63,6 +65,7 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
     let kept = keys::issued(service).await?.into_iter().filter(|(_, (_, validity))| *validity != Err(Invalid::Exposed));
     setup.keys = kept.map(|(id, (key, _))| (id, keys::describe(&key))).collect();
     let settings = service.owner_settings()?;
+    setup.hosts = Some(Vec::from_iter(settings.hosts.declared.into_keys())).filter(|names| !names.is_empty());
     setup.dns = settings.domains;
     setup.access_logs = settings.access_logs;
     for (name, webhook) in settings.webhooks {
@@ -133,8 +136,8 @@ impl<'a> Plan<'a> {
             revoked_keys: Vec::new(),
             removed_webhooks: Vec::new(),
         };
-        sites::prepare(service, &mut plan.setup.sites).await?;
         let settings = plan.plan_settings()?;
+        sites::prepare(service, &settings.hosts, &mut plan.setup.sites).await?;
         plan.plan_buckets(&settings).await?;
         plan.plan_keys().await?;
         Ok(plan)
@@ -182,9 +185,10 @@ impl<'a> Plan<'a> {
 
     /// Returns the settings as they will be.
     fn plan_settings(&mut self) -> Result<OwnerSettings, Error> {
-        let before = self.service.owner_settings()?;
+        let before = OwnerSettings { hosts: self.service.api_hosts()?, ..self.service.owner_settings()? };
         let mut after = before.clone();
         self.change_settings(&mut after)?;
+        self.difference.add_all("host", &before.hosts.declared, &after.hosts.declared);
         self.difference.add_all("domain", &before.domains, &after.domains);
         self.difference.add_all("access log", &before.access_logs, &after.access_logs);
         for (name, webhook) in after.webhooks.clone() {
@@ -208,12 +212,23 @@ impl<'a> Plan<'a> {
             settings.domains.clear();
             settings.access_logs.clear();
         }
+        self.set_hosts(&mut settings.hosts)?;
         settings.domains.extend(self.setup.dns.clone());
         gossip_cdn_dns::settings::check(self.service, settings)?;
         for (name, log) in &self.setup.access_logs {
             self.service.add_access_log(settings, name, log).map_err(|error| in_entry("access log", name, error))?;
         }
         self.set_webhooks(settings)
+    }
+
+    fn set_hosts(&self, hosts: &mut ApiHosts) -> Result<(), Error> {
+        let Some(wanted) = &self.setup.hosts else { return Ok(()) };
+        let mut change = HostsChange { add: wanted.clone(), remove: Vec::new() };
+        if self.prunes {
+            let is_wanted = |name: &str| wanted.iter().any(|wanted| wanted.trim_end_matches('.').eq_ignore_ascii_case(name));
+            change.remove.extend(hosts.declared.keys().filter(|name| !is_wanted(name)).cloned());
+        }
+        self.service.edit_api_hosts(hosts, &change)
     }
 
     fn set_webhooks(&self, settings: &mut OwnerSettings) -> Result<(), Error> {

@@ -1,13 +1,14 @@
 //! Decides whether a node stores a site, for every API that changes one.
 
 use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteSettings};
+use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_service::{Error, Service};
 
 /// The most logins in a site. No more would fit into its record, and each takes time to hash.
 const MAX_LOGINS: usize = 100;
 
-/// Checks the settings of the site `name`, and that its host names are free.
-pub fn admit(service: &Service, name: &str, site: &SiteSettings) -> Result<(), Error> {
+/// Checks the settings of the site `name`, and that its host names are free while the API has `hosts`.
+pub fn admit(service: &Service, hosts: &ApiHosts, name: &str, site: &SiteSettings) -> Result<(), Error> {
     crate::check(site).map_err(wrong_site)?;
     if service.settings.is_exposed && crate::needs_locked_node(site) {
         return Err(needs_lock());
@@ -15,7 +16,7 @@ pub fn admit(service: &Service, name: &str, site: &SiteSettings) -> Result<(), E
     if site.files == FileSource::Bucket && site.domains.iter().any(|domain| domain.starts_with('*')) {
         return Err(wrong_site("a domain with * is for previews, which only a site with releases has"));
     }
-    site.names().try_for_each(|domain| service.check_domain(name, domain))
+    site.names().try_for_each(|domain| service.check_domain(hosts, name, domain))
 }
 
 /// Checks that a site has few enough passwords to hash.

@@ -1,6 +1,7 @@
 //! Tests sites with releases, as publishers and visitors see them.
 
 mod access;
+mod api_hosts;
 mod buckets;
 mod commands;
 mod compression;

@@ -96,7 +96,16 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     for warning in &build.warnings {
         screen.note(warning);
     }
-    let client = if domain.is_empty() && remove_domain.is_empty() { connection.client().await? } else { connection.admin().await? };
+    let names = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
+    let change = [("domain", names(&domain)), ("remove_domain", names(&remove_domain))];
+    let patch =
+        |is_dry_run: bool| with_query(&format!("/-/sites/{site}"), &[&change[..], &[("dry_run", Some(is_dry_run.to_string()))]].concat());
+    let changes_names = !domain.is_empty() || !remove_domain.is_empty();
+    let client = if changes_names { connection.admin().await? } else { connection.client().await? };
+    if changes_names {
+        // A name that is refused must leave no bucket behind.
+        client.change::<RolloutResponse>(Method::PATCH, &patch(true)).await?;
+    }
     let bucket = make(&client, &site, None).await?;
     if !bucket.site {
         check_new(&client, &bucket, preview.is_some()).await?;
@@ -106,12 +115,8 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     }
     check_proxy_targets(&build, &bucket)?;
     // The site is checked first and changed last, so a failure shows visitors nothing new.
-    let names = |names: Vec<String>| (!names.is_empty()).then(|| names.join(","));
-    let change = [("domain", names(domain)), ("remove_domain", names(remove_domain))];
-    let patch =
-        |is_dry_run: bool| with_query(&format!("/-/sites/{site}"), &[&change[..], &[("dry_run", Some(is_dry_run.to_string()))]].concat());
-    let changes_site = !bucket.site || change.iter().any(|(_, value)| value.is_some());
-    if changes_site {
+    let changes_site = !bucket.site || changes_names;
+    if changes_site && !changes_names {
         client.change::<RolloutResponse>(Method::PATCH, &patch(true)).await?;
     }
     let published =

@@ -43,7 +43,7 @@ pub(crate) async fn apply(
     JsonBody(setup): JsonBody<Setup>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    setup.sites.values().try_for_each(|site| super::sites::check_host(&request, site))?;
+    super::hosts::note_own_host(&request, &service).await;
     let plan = Box::pin(Plan::new(&service, setup, query.prune)).await?;
     let changes = if query.dry_run { plan.changes() } else { Box::pin(plan.apply()).await? };
     note(&request, |details| details.change = (!query.dry_run).then(|| changes.join("; ")));

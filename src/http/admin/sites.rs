@@ -9,7 +9,6 @@ use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse};
-use gossip_cdn_server::guard::{Guards, host_name};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
@@ -262,10 +261,13 @@ async fn store(
     let service = auth::service_of(request)?;
     let configure = |config: &mut BucketConfig| {
         let site = change(config.site.as_ref())?;
-        site.iter().try_for_each(|site| admit(service, name, site).and_then(|()| check_host(request, site)))?;
+        if let Some(site) = &site {
+            admit(service, &service.api_hosts()?, name, site)?;
+        }
         config.site = site;
         Ok(())
     };
+    super::hosts::note_own_host(request, service).await;
     service.catch_up_on_sites().await?;
     service.buckets.check_configure_even_if_new(name, configure).await?;
     service.check_no_upload_link(name).await?;
@@ -277,18 +279,6 @@ async fn store(
     let all = request.app_data::<Data<Sites>>().ok_or_else(|| Error::internal("the request has no sites in its application data"))?;
     let rollout = Rollout { site: name.to_owned(), ..Rollout::default() };
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(all.roll_out(service, &rollout).await))
-}
-
-/// Refuses a site that would cut its client off.
-pub(super) fn check_host(request: &HttpRequest, site: &SiteSettings) -> Result<(), Error> {
-    // The client would lose the API if it uses a name that the node does not know.
-    let is_reserved = request.app_data::<Data<Guards>>().is_some_and(|guards| guards.hosts.check_reserved(request.head()).is_ok());
-    if site.names().next().is_some() && !is_reserved {
-        let host = host_name(request.head()).unwrap_or_default();
-        let why = format!("A node with a site serves its API only under its own names. Start your nodes with --host {host} first.");
-        return Err(Error::Conflict("unknown-host", why));
-    }
-    Ok(())
 }
 
 fn no_site(name: &str) -> Error {

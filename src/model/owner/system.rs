@@ -12,6 +12,7 @@ use crate::ids::{BlobId, NodeId};
 use crate::owner::OwnerId;
 use crate::owner::access_log::AccessLog;
 use crate::owner::dns::DomainSettings;
+use crate::owner::hosts::ApiHosts;
 use crate::record::Record;
 use crate::record::json::is_default;
 
@@ -37,6 +38,9 @@ pub struct OwnerSettings {
     /// The fingerprints of the setup files that were applied, the latest last.
     #[serde(skip_serializing_if = "is_default")]
     pub applied: Vec<u64>,
+    /// The host names of the API.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hosts: ApiHosts,
     /// The domains of the name servers, by their names.
     #[serde(skip_serializing_if = "is_default")]
     pub domains: BTreeMap<String, DomainSettings>,
@@ -112,6 +116,7 @@ impl OwnerSettings {
         for version in record.versions().iter().rev() {
             if let Some(SystemRecord::Settings(settings)) = version.content.system() {
                 merged.webhooks.extend(settings.webhooks.clone());
+                merged.hosts.merge(&settings.hosts);
                 merged.domains.extend(settings.domains.clone());
                 merged.withheld.extend(&settings.withheld);
                 merged.access_logs.extend(settings.access_logs.clone());

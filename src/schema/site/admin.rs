@@ -1,7 +1,32 @@
-//! The bodies of the requests that change and explain sites.
+//! The bodies of the requests that change and explain sites, and of those for the host names of the API.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+/// The host names of the APIs and the console.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct HostsResponse {
+    /// The names that all nodes have.
+    pub declared: Vec<String>,
+    /// The names in the configuration of this node.
+    pub configured: Vec<String>,
+    /// The undeclared names that clients have used with a valid key, each with the id of the first such key.
+    pub used: BTreeMap<String, String>,
+    /// Whether this node refuses undeclared names because of a site.
+    pub restricted: bool,
+}
+
+/// A change of the host names of the APIs and the console.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct HostsChange {
+    /// The names to declare.
+    pub add: Vec<String>,
+    /// The names to give up, whether they are declared or only used.
+    pub remove: Vec<String>,
+}
 
 /// How far a change of a site, or a release, has spread.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

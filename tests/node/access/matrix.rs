@@ -124,6 +124,8 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("PUT /-/webhooks/{name}", "/-/webhooks/hook", AdminsAnd("")),
     ("DELETE /-/webhooks/{name}", "/-/webhooks/hook", AdminsAnd("")),
     ("DELETE /-/webhooks/{name}/dropped", "/-/webhooks/hook/dropped", AdminsAnd("")),
+    ("GET /-/hosts", "", AdminsAnd("")),
+    ("PATCH /-/hosts", "", AdminsAnd("")),
     ("GET /-/dns", "", AdminsAnd("read")),
     ("GET /-/dns/delegation", "", AdminsAnd("read")),
     ("PATCH /-/dns/domains/{name}", "/-/dns/domains/cdn.example.org", AdminsAnd("")),

@@ -3,6 +3,7 @@
 use gossip_cdn_cluster::{Answer, Events, Node, ROOT, eventually, root_key_variables};
 
 use crate::access::shared_links::share;
+use crate::sites::folder::admin;
 
 fn key_in(answer: &Answer) -> String {
     assert_eq!(answer.status, 201, "{}", answer.text());
@@ -93,6 +94,7 @@ fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
     let exposed = key_in(&node.ask_with(ROOT, "POST", "/-/sessions", &[("host", "Files.example.org.:8443")], Some(b"")));
     let other = begin(&node, ROOT);
     node.write("/blog/a", b"a");
+    admin(&node, &["host", "rm", "files.example.org"]).expect(0);
     assert!(works(&node, &exposed));
     assert_eq!(node.as_admin("PATCH", "/-/sites/blog?domain=*.example.org").status, 200);
     assert!(!works(&node, &exposed) && works(&node, &other));
@@ -101,6 +103,10 @@ fn a_session_ends_when_a_site_takes_the_name_at_which_it_began() {
     node.server.terminate();
     node.restart();
     assert!(!works(&node, &exposed) && works(&node, &other), "and neither does a restart");
+    admin(&node, &["host", "add", "files.example.org"]).expect(0);
+    assert!(!works(&node, &exposed), "or declaring the name");
+    let later = key_in(&node.ask_with(ROOT, "POST", "/-/sessions", &[("host", "files.example.org")], Some(b"")));
+    assert!(works(&node.serving("www.example.org", "www"), &later));
 }
 
 #[test]
@@ -108,6 +114,7 @@ fn a_session_ends_when_an_origin_takes_the_name_at_which_it_began() {
     let node = Node::locked();
     let exposed = key_in(&node.ask_with(ROOT, "POST", "/-/sessions", &[("host", "files.example.org")], Some(b"")));
     let other = begin(&node, ROOT);
+    admin(&node, &["host", "rm", "files.example.org"]).expect(0);
     let node = node.caching("files.example.org", "http://127.0.0.1:9");
     assert!(!works(&node, &exposed) && works(&node, &other));
 }

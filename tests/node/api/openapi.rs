@@ -37,6 +37,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("put", "/-/webhooks/{name}"),
     ("delete", "/-/webhooks/{name}"),
     ("delete", "/-/webhooks/{name}/dropped"),
+    ("get", "/-/hosts"),
+    ("patch", "/-/hosts"),
     ("get", "/-/dns"),
     ("get", "/-/dns/delegation"),
     ("patch", "/-/dns/domains/{name}"),

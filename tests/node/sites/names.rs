@@ -87,6 +87,8 @@ fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
         (NAME, "belongs to the site"),
         ("api.example.org", "own API"),
         ("*.example.org", "own API"),
+        ("*.api.example.org", "own API"),
+        ("shop.api.example.org", "own API"),
         ("127.1", "own API"),
         ("shop.example.net", "belongs to the site shop"),
         ("a b.org", "host name"),
@@ -117,13 +119,16 @@ fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
     with_site.write("/site/a", b"a");
     let path = "/-/sites/site?domain=www.example.org";
     let refusal = with_site.ask_with(ROOT, "PATCH", path, &[("host", "files.example.org")], Some(b"")).problem(409);
-    assert!(refusal.contains("--host files.example.org"), "{refusal}");
+    assert!(refusal.contains("host add files.example.org"), "{refusal}");
+    admin(&with_site, &["host", "rm", "files.example.org"]).expect(0);
     assert_eq!(with_site.as_admin("PATCH", path).status, 200);
 
     for node in [&with_site, &with_origin] {
         node.write("/app/a", b"a");
         for path in ["/", "/status", "/app/a", "/app/a?x-id=GetObject"] {
-            assert!(ask(node, "files.example.org", path).problem(421).contains("--host"), "{path}");
+            let refusal = ask(node, "files.example.org", path);
+            assert!(refusal.status == 421 && refusal.text().contains("gossip-cdn host add"), "{path}");
+            assert_eq!(refusal.text().contains("<Message>"), path.contains("x-id"), "S3 clients show only errors in XML");
             for host in ["API.example.org.:8443", "public.example.org", "localhost", "192.0.2.1", "[::1]:7701", "container:7701"] {
                 assert_eq!(ask(node, host, path).status, 200, "{host} {path}");
             }

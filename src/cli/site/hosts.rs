@@ -1,0 +1,63 @@
+//! The `host` command: the names under which all nodes serve the APIs and the console, and which no site can get.
+
+use awc::http::Method;
+use clap::{Args, Subcommand};
+use gossip_cdn_schema::site::admin::{HostsChange, HostsResponse, RolloutResponse};
+
+use super::report_rollout;
+use crate::client::collect;
+use crate::error::Tally;
+use crate::screen::{Screen, Verbatim, table};
+use crate::{Connection, Outcome};
+
+/// The subcommands of `host`.
+#[derive(Debug, Subcommand)]
+pub enum HostCommand {
+    /// List the names of the API, and the undeclared names that clients have used with a key
+    #[command(after_help = "Example: gossip-cdn host ls")]
+    Ls(Connection),
+    /// Declare names for all nodes; S3 clients may then also use BUCKET.NAME
+    #[command(after_help = "Example: gossip-cdn host add s3.example.org")]
+    Add(HostArgs),
+    /// Give up names; nodes that have a site then refuse all requests under them
+    #[command(after_help = "Example: gossip-cdn host rm old.example.org")]
+    Rm(HostArgs),
+}
+
+/// Arguments of `host add` and `host rm`.
+#[derive(Debug, Args)]
+pub struct HostArgs {
+    /// Host names, without a port
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(crate) async fn run(screen: &Screen, command: HostCommand) -> Outcome {
+    let (change, connection) = match command {
+        HostCommand::Ls(connection) => return list(screen, connection).await,
+        HostCommand::Add(HostArgs { names, connection }) => (HostsChange { add: names, remove: Vec::new() }, connection),
+        HostCommand::Rm(HostArgs { names, connection }) => (HostsChange { add: Vec::new(), remove: names }, connection),
+    };
+    let client = connection.admin().await?;
+    let response = client.persist(|| client.write(Method::PATCH, "/-/hosts").send_json(&change)).await?;
+    let rollout: RolloutResponse = client.parse(&collect(response).await?)?;
+    Ok(report_rollout(screen, &rollout))
+}
+
+async fn list(screen: &Screen, connection: Connection) -> Outcome {
+    let listed: Verbatim<HostsResponse> = connection.admin().await?.json("/-/hosts").await?;
+    let mut rows = vec![vec!["NAME".to_owned(), "STATE".to_owned()]];
+    for name in listed.read.declared {
+        rows.push(vec![name, "declared for all nodes".to_owned()]);
+    }
+    for name in listed.read.configured {
+        rows.push(vec![name, "in the configuration of this node".to_owned()]);
+    }
+    for (name, key) in listed.read.used {
+        rows.push(vec![name, format!("not declared, but used with the key {key}")]);
+    }
+    screen.show(&listed.json, &table(&rows))?;
+    Ok(Tally::default())
+}
