@@ -16,6 +16,7 @@ mod connection;
 mod departure;
 mod framing;
 pub mod http2;
+mod long_targets;
 mod pipeline;
 mod read_ahead;
 mod tunnels;
@@ -52,6 +53,7 @@ pub use self::connection::ResponseBody;
 pub use self::departure::Departure;
 use self::departure::Phase;
 use self::http2::Frames;
+use self::long_targets::Refusal;
 use self::pipeline::Pipeline;
 pub use self::tunnels::{Relayed, Tunnels};
 use crate::pool::Client;
@@ -210,7 +212,7 @@ impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error =
             }
             let is_http2 = stream.tls().is_some_and(|tls| tls.alpn_protocol() == Some(http2::PROTOCOL));
             let version = if is_http2 { Version::Http2(Frames::new()) } else { Version::Http1(Pipeline::new()) };
-            let accepted = Accepted { stream, connection: Rc::clone(&connection), is_relayed, version };
+            let accepted = Accepted { stream, connection: Rc::clone(&connection), is_relayed, version, refusal: None };
             tokio::select! {
                 served = self.http.call((accepted, if is_http2 { Protocol::Http2 } else { Protocol::Http1 }, peer)) => served,
                 () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
@@ -253,6 +255,8 @@ struct Accepted {
     connection: Rc<Connection>,
     is_relayed: bool,
     version: Version,
+    /// Present once a request line has turned out to be too long.
+    refusal: Option<Refusal>,
 }
 
 /// The version of HTTP on a connection, with what limits its reading.
@@ -264,11 +268,14 @@ enum Version {
 
 impl AsyncRead for Accepted {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, connection, version, .. } = &mut *self;
+        let Self { stream, connection, version, refusal, .. } = &mut *self;
         let before = buffer.filled().len();
         match version {
             Version::Http1(pipeline) => {
                 let read = pipeline.poll_read(context, buffer, |context, buffer| connection.read_ahead.poll_read(stream, context, buffer));
+                if read.is_pending() && pipeline.is_in_overlong_line() {
+                    return refusal.get_or_insert_with(Refusal::new).poll_send(stream, context);
+                }
                 if pipeline.has_stopped_reading() {
                     // Otherwise a few bytes after its request would hide that the client has left.
                     connection.departure.advance(Phase::HalfClosed);

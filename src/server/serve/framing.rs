@@ -7,6 +7,8 @@
 use actix_http::header::CONTENT_LENGTH;
 use actix_http::{HttpMessage as _, Payload, Request};
 
+use super::long_targets::MAX_REQUEST_LINE;
+
 /// The bytes of the line break after the data of a chunk.
 const CHUNK_END: u64 = 2;
 
@@ -15,7 +17,11 @@ const CHUNK_END: u64 = 2;
 pub(super) enum Position {
     /// The next request, or the empty lines that may come before it.
     BeforeHead,
-    /// The request line or the headers.
+    /// A request line of which so many bytes have passed.
+    RequestLine(usize),
+    /// A request line beyond [`MAX_REQUEST_LINE`]. No further byte is passed on.
+    OverlongLine,
+    /// The headers.
     Head(Line),
     /// Unknown, until the headers have been parsed.
     AfterHead,
@@ -62,12 +68,17 @@ impl Position {
         let first = *bytes.first()?;
         Some(match self {
             Self::BeforeHead if matches!(first, b'\r' | b'\n') => (1, Self::BeforeHead),
-            Self::BeforeHead => (1, Self::Head(Line::Begun)),
+            Self::BeforeHead => (1, Self::RequestLine(1)),
+            Self::RequestLine(passed) => match line_length(bytes) {
+                count if passed + count.unwrap_or(bytes.len()) > MAX_REQUEST_LINE => (0, Self::OverlongLine),
+                Some(count) => (count, Self::Head(Line::Empty)),
+                None => (bytes.len(), Self::RequestLine(passed + bytes.len())),
+            },
             Self::Head(line) => {
                 let (count, next) = line.step(bytes);
                 (count, next.map_or(Self::AfterHead, Self::Head))
             }
-            Self::AfterHead => return None,
+            Self::AfterHead | Self::OverlongLine => return None,
             Self::Body(left) => match take(left, bytes) {
                 (count, 0) => (count, Self::BeforeHead),
                 (count, left) => (count, Self::Body(left)),

@@ -19,6 +19,7 @@ use actix_web::web::{Buf as _, Bytes, BytesMut};
 use tokio::io::ReadBuf;
 
 use super::framing::Position;
+use super::long_targets;
 
 /// With so many bytes held back, a connection is not read any further. The last read may exceed it.
 const MAX_HELD: usize = 16 << 10;
@@ -105,6 +106,11 @@ impl Pipeline {
         self.has_ended.get() || waits_for_response && self.held.borrow().len() >= MAX_HELD
     }
 
+    /// Whether the current request line is too long to be passed on. All earlier responses have been written.
+    pub(super) fn is_in_overlong_line(&self) -> bool {
+        self.position.get() == Position::OverlongLine
+    }
+
     /// Notes that everything that actix-web had to send has been written.
     pub(super) fn on_flushed(&self) {
         if self.progress.get() == Progress::Buffered {
@@ -149,6 +155,7 @@ impl Drop for Turn {
 }
 
 /// Calls the application, and tells the request's connection when the request begins and when its response ends.
+/// The application never sees a target that is too long.
 pub(super) fn call<S, B>(
     mut request: Request,
     app: &S,
@@ -160,9 +167,13 @@ where
     // An HTTP/2 connection has no pipeline.
     let pipeline = request.conn_data::<Rc<Pipeline>>().cloned();
     let turn = pipeline.map(|pipeline| pipeline.begin(Position::after_head_of(&mut request)));
-    let answering = Box::pin(app.call(request));
+    let answering = if long_targets::is_too_long(request.uri()) { None } else { Some(Box::pin(app.call(request))) };
     async move {
-        match answering.await {
+        let answer = match answering {
+            Some(answering) => answering.await,
+            None => Err(long_targets::response()),
+        };
+        match answer {
             Ok(response) => Ok(response.into().map_body(|_, body| TurnBody { body, _turn: turn })),
             Err(response) => Err(response.map_body(|_, body| TurnBody { body, _turn: turn }.boxed())),
         }

@@ -163,3 +163,22 @@ fn a_guest_is_no_home_and_its_purges_are_its_own() {
     assert_eq!(purge(&guest, "/&prefix=true"), [""; 0]);
     assert_eq!((pages(&guest), pages(&founder)), ("1".repeat(8), "0".repeat(8)));
 }
+
+#[test]
+fn a_target_beyond_16_kib_gets_414_under_every_name_and_reaches_no_origin() {
+    let origin = Origin::start(|_, wire| wire.respond(200, FRESH, "page"));
+    let node = origin.node();
+    for host in [NAME, "localhost", "bucket.localhost"] {
+        for length in [16_385, 64_000, 70_000, 1 << 20] {
+            for target in ["/".repeat(length), format!("/?{}", "a".repeat(length - 2))] {
+                let requests = format!("GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\nGET {target} HTTP/1.1\r\nhost: {host}\r\n\r\n");
+                let answers = send_raw(node.server.authority(), requests.as_bytes());
+                let statuses = Vec::from_iter(answers.split("HTTP/1.1 ").filter_map(|answer| answer.get(..3)));
+                assert_eq!(statuses, ["200", "414"], "{host}, {length} bytes");
+                assert!(answers.contains("at most 16384 bytes"));
+            }
+        }
+    }
+    assert_eq!(origin.count(), 0);
+    assert_eq!(get(&node, &"/".repeat(16_384)).text(), "page");
+}

@@ -21,6 +21,11 @@ fn a_site_speaks_http2_and_such_a_connection_does_not_reach_the_api() {
     assert_eq!(ask(&site, &["--http1.1"]), "page 1.1 200 max-age=86400");
     assert!(!ask(&site, &["--include", "-H", "if-none-match: *"]).contains("content-length"));
     assert!(ask(&format!("{site}large"), &[]) == format!("{large} 2 200 max-age=86400"));
+    assert!(ask(&format!("{site}?{}", "a".repeat(16_382)), &[]).starts_with("page 2 200"));
+    for length in [16_383, 40_000] {
+        let long = format!("{site}?{}", "a".repeat(length));
+        assert!(ask(&long, &[]).ends_with(" 2 414 ") && ask(&long, &["--http1.1"]).ends_with(" 1.1 414 "), "{length}");
+    }
     assert!(ask(&format!("{site}healthz"), &["-H", "host: localhost"]).ends_with(" 2 421 "));
     assert!(ask("https://localhost/healthz", &[]).ends_with(" 1.1 200 "));
 }
