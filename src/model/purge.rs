@@ -22,6 +22,8 @@ pub const WINDOW: usize = 256;
 pub const MAX_LISTS: usize = 256;
 /// The most targets whose last purge a node remembers. Responses that are older than a forgotten purge count as purged.
 const MAX_MARKS: usize = 1 << 16;
+/// The most slashes in a prefix that purges distinguish. It bounds the targets that a stored response carries.
+const MAX_DEPTH: usize = 32;
 /// A start skips this many numbers, because a crash may have lost the last ones that were in use.
 const SKIPPED_AT_START: u64 = 1 << 32;
 
@@ -71,9 +73,10 @@ impl PurgeTarget {
         Self::of("url", host, &normalized(path))
     }
 
-    /// All URLs whose path starts with `prefix`, which ends in a slash.
+    /// All URLs whose path starts with `prefix`, which ends in a slash. A prefix with more than 32 slashes is cut there,
+    /// because purging too much is safe.
     pub fn prefix(host: &str, prefix: &str) -> Self {
-        Self::of("prefix", host, &normalized(prefix))
+        Self::of("prefix", host, &normalized(&String::from_iter(prefix.split_inclusive('/').take(MAX_DEPTH))))
     }
 
     /// All responses that name this group.
@@ -81,16 +84,29 @@ impl PurgeTarget {
         Self::of("group", host, group)
     }
 
-    /// The targets that cover a URL: the URL itself, and each prefix of its path.
+    /// The targets that cover a URL: the URL itself, and each prefix of its path. The work is linear in the path.
     pub fn covering(host: &str, path: &str) -> Vec<Self> {
         let without_query = path.split('?').next().unwrap_or_default();
-        let prefixes = without_query.match_indices('/').filter_map(|(at, _)| path.get(..=at));
-        prefixes.map(|prefix| Self::prefix(host, prefix)).chain([Self::url(host, path)]).collect()
+        let mut hasher = hasher_for("prefix", host);
+        let mut targets = Vec::new();
+        for folder in without_query.split_inclusive('/').take(MAX_DEPTH).filter(|segment| segment.ends_with('/')) {
+            hasher.update(normalized(folder).as_bytes());
+            targets.push(Self(shortened(hasher.finalize())));
+        }
+        targets.push(Self::url(host, path));
+        targets
     }
 
     fn of(kind: &str, host: &str, text: &str) -> Self {
-        Self(short_hash([kind, host, text].join(" ").as_bytes()))
+        Self(shortened(hasher_for(kind, host).update(text.as_bytes()).finalize()))
     }
+}
+
+/// Begins the hash of a target.
+fn hasher_for(kind: &str, host: &str) -> blake3::Hasher {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(format!("{kind} {host} ").as_bytes());
+    hasher
 }
 
 /// One spelling for equal URLs (RFC 3986 section 6.2.2): unreserved characters as they are, and escapes in uppercase.
@@ -159,7 +175,7 @@ impl Purges {
     /// A hash that two nodes have in common if they know the same purges.
     pub fn fingerprint(&self) -> u64 {
         let stamps = self.lists.iter().flat_map(|(author, list)| author.0.into_bytes().into_iter().chain(list.last().to_be_bytes()));
-        short_hash(&stamps.collect::<Vec<u8>>())
+        shortened(blake3::hash(&stamps.collect::<Vec<u8>>()))
     }
 
     /// Whether this node must exchange purges before it answers a node with that fingerprint (rule 3).
@@ -244,8 +260,8 @@ impl Purges {
     }
 }
 
-fn short_hash(bytes: &[u8]) -> u64 {
-    blake3::hash(bytes).as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
+fn shortened(hash: blake3::Hash) -> u64 {
+    hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
 #[cfg(test)]
@@ -320,5 +336,14 @@ mod tests {
         purge(&mut purges, &urls(0..1));
         let confirms = |known| purges.is_confirmed(&[(author(1), known)].into(), author(1), stamp);
         assert_eq!([0, stamp, stamp + 1, stamp + 2].map(confirms), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_deep_path_has_few_targets_and_each_of_its_prefixes_covers_it() {
+        let targets = PurgeTarget::covering("a", &"/%61".repeat(4000));
+        assert_eq!(targets.len(), MAX_DEPTH + 1);
+        for depth in (0..2 * MAX_DEPTH).chain([3999]) {
+            assert!(targets.contains(&PurgeTarget::prefix("a", &format!("/{}", "a/".repeat(depth)))), "{depth}");
+        }
     }
 }

@@ -77,8 +77,10 @@ fn all(parameters: Parameters) -> impl Iterator<Item = &'static Parameter> {
 
 /// Checks the headers and the query of a request against the parameters of its operation.
 pub(super) fn check(call: &Call, parameters: Parameters) -> Result<(), ApiError> {
+    // This reads the whole request, so it must not be repeated for each parameter.
+    let has_s3_marks = marks::has_s3_marks(&call.request);
     for (name, value) in &call.parameters {
-        check_query(call, parameters, name, value)?;
+        check_query(call, parameters, name, value, has_s3_marks)?;
     }
     for (name, value) in call.headers().iter().filter(|(name, value)| name.as_str().starts_with(AMZ) && !value.is_empty()) {
         let declared = all(parameters).find(|parameter| parameter.is_header_named(name.as_str()));
@@ -88,13 +90,13 @@ pub(super) fn check(call: &Call, parameters: Parameters) -> Result<(), ApiError>
     check_common(call)
 }
 
-fn check_query(call: &Call, parameters: Parameters, name: &str, value: &str) -> Result<(), ApiError> {
+fn check_query(call: &Call, parameters: Parameters, name: &str, value: &str, has_s3_marks: bool) -> Result<(), ApiError> {
     if let Some(declared) = all(parameters).find(|parameter| parameter.place == Place::Query && parameter.name == name) {
         return declared.check_value(value);
     }
     let lowercase = name.to_ascii_lowercase();
     let Some(declared) = all(parameters).find(|parameter| parameter.is_header_named(&lowercase)) else {
-        return if is_s3_word(call, &lowercase, value) { Err(unsupported("query parameter", name)) } else { Ok(()) };
+        return if is_s3_word(call, &lowercase, value, has_s3_marks) { Err(unsupported("query parameter", name)) } else { Ok(()) };
     };
     // SDKs move or copy headers into the query of a presigned URL.
     let header = call.header(&lowercase);
@@ -116,7 +118,7 @@ fn check_query(call: &Call, parameters: Parameters, name: &str, value: &str) -> 
 /// S3 gets new names every year, and they look like those that it has: words of letters and hyphens. A word without a
 /// value selects an operation, like `?annotation`. A word with a value may also be a cache buster, so it counts only in
 /// a write, where ignoring it could do harm. A plain link to a public object may have any query that S3 has not taken.
-fn is_s3_word(call: &Call, name: &str, value: &str) -> bool {
+fn is_s3_word(call: &Call, name: &str, value: &str, has_s3_marks: bool) -> bool {
     // S3 leaves the other names that start with `x-` to its users.
     if name.starts_with("x-") {
         return name.starts_with(AMZ);
@@ -126,7 +128,7 @@ fn is_s3_word(call: &Call, name: &str, value: &str) -> bool {
     }
     let is_word = name.len() > 2 && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
     let is_selector = value.is_empty() && name.len() > 2 && name.starts_with(|letter: char| letter.is_ascii_lowercase());
-    if call.request.method().is_safe() { is_selector && marks::has_s3_marks(&call.request) } else { is_word || is_selector }
+    if call.request.method().is_safe() { is_selector && has_s3_marks } else { is_word || is_selector }
 }
 
 /// Checks the parameters that any operation may have.

@@ -84,7 +84,7 @@ impl Preconditions {
             let Some(index) = NAMES.iter().position(|known| *known == name) else { continue };
             let value = String::from_utf8_lossy(value.trim_ascii());
             values[index] = Some(match values[index].take() {
-                Some(earlier) => format!("{earlier}, {value}"),
+                Some(earlier) => earlier + ", " + &value,
                 None => value.into_owned(),
             });
         }

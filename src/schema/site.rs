@@ -19,7 +19,7 @@ pub mod redirects;
 pub mod requests;
 pub mod traffic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_model::bucket::site::RELEASE_PREFIX;
 use gossip_cdn_model::{ContentHash, WallTime};
@@ -238,10 +238,11 @@ impl SiteHead {
     /// The passwords for files that are older than the live release: its own, and those of the releases that `is_later`
     /// selects. For each path, the newest one counts.
     pub fn passwords_since(&self, is_later: impl Fn(&Release) -> bool) -> Vec<Password> {
-        let mut passwords = Vec::<Password>::new();
+        let mut passwords = Vec::new();
+        let mut paths = BTreeSet::new();
         for (_, release) in self.releases.iter().enumerate().filter(|(at, release)| *at == 0 || is_later(release)) {
-            let others = release.passwords.iter().filter(|old| passwords.iter().all(|kept| kept.path != old.path));
-            passwords.extend(Vec::from_iter(others.cloned()));
+            passwords.extend(release.passwords.iter().filter(|old| !paths.contains(&old.path)).cloned());
+            paths.extend(release.passwords.iter().map(|password| &password.path));
         }
         passwords
     }

@@ -88,7 +88,7 @@ impl Directives {
 /// All lines of a field as one; `None` if there is none.
 pub(super) fn joined(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Cow<'_, str>> {
     let lines = headers.get_all(name).map(|line| String::from_utf8_lossy(line.as_bytes()));
-    lines.reduce(|all, line| format!("{all}, {line}").into())
+    lines.reduce(|all, line| Cow::Owned(all.into_owned() + ", " + &line))
 }
 
 /// The members of a list that is separated by commas. A comma in a quoted string separates nothing.

@@ -152,7 +152,7 @@ pub(crate) fn variant(response: &HeaderMap, request: &HeaderMap) -> Id {
     for name in names {
         // Each byte becomes a character of its own, so that values which are not UTF-8 stay distinct.
         let lines = request.get_all(&name).map(|line| line.as_bytes().iter().copied().map(char::from).collect::<String>());
-        let value = lines.reduce(|all, line| format!("{all},{line}")).map(|list| normalized(&name, &list));
+        let value = lines.reduce(|all, line| all + "," + &line).map(|list| normalized(&name, &list));
         parts.push(value.map_or(name.clone(), |value| format!("{name}:{value}")));
     }
     Id::of(parts)

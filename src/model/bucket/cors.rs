@@ -1,5 +1,7 @@
 //! The rules of a bucket for cross-origin resource sharing (CORS).
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// The rules of a bucket. The first one that matches a request applies.
@@ -37,16 +39,19 @@ impl CorsRules {
 
     /// The rule that allows a request. `headers` has the names of its headers, separated by commas.
     pub fn find(&self, origin: &str, method: &str, headers: &str) -> Option<&CorsRule> {
-        let names = || headers.split(',').map(str::trim).filter(|name| !name.is_empty());
+        let origin = origin.to_ascii_lowercase();
+        let headers = headers.to_ascii_lowercase();
+        let names = BTreeSet::from_iter(headers.split(',').map(str::trim).filter(|name| !name.is_empty()));
         self.0.iter().find(|rule| {
-            rule.origins.iter().any(|pattern| matches(pattern, origin))
+            rule.origins.iter().any(|pattern| matches(pattern, &origin))
                 && rule.methods.iter().any(|allowed| allowed == method)
-                && names().all(|name| rule.headers.iter().flatten().any(|pattern| matches(pattern, name)))
+                && names.iter().all(|name| rule.headers.iter().flatten().any(|pattern| matches(pattern, name)))
         })
     }
 }
 
+/// `text` is in lowercase.
 fn matches(pattern: &str, text: &str) -> bool {
-    let (pattern, text) = (pattern.to_ascii_lowercase(), text.to_ascii_lowercase());
+    let pattern = pattern.to_ascii_lowercase();
     pattern.split_once('*').map_or(pattern == text, |(start, end)| text.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)))
 }

@@ -3,6 +3,9 @@
 //! Standard HTTP headers such as `Range` and `If-Match` need no entry, unless they may also come in a query.
 //! `tests/s3/test_model.py` compares what a node accepts with the newest model of the S3 API.
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
 use gossip_cdn_schema::buckets::import::IMPORT_HEADER;
 
 use super::{Parameter, Parameters, Place};
@@ -330,9 +333,12 @@ pub(crate) fn of(operation: &str) -> Parameters {
 
 /// Whether any operation of S3 has that name in its query, whatever its case.
 pub(crate) fn has_query_word(name: &str) -> bool {
-    let declared = TABLE.iter().flat_map(|(_, parameters)| parameters.iter().copied().flatten());
-    let words = declared.filter(|parameter| parameter.place == Place::Query).map(|parameter| parameter.name);
-    words.chain(OTHER_WORDS.split(' ')).any(|word| word.eq_ignore_ascii_case(name))
+    static WORDS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
+        let declared = TABLE.iter().flat_map(|(_, parameters)| parameters.iter().copied().flatten());
+        let words = declared.filter(|parameter| parameter.place == Place::Query).map(|parameter| parameter.name);
+        words.chain(OTHER_WORDS.split(' ')).map(str::to_ascii_lowercase).collect()
+    });
+    WORDS.contains(&name.to_ascii_lowercase())
 }
 
 const fn query(name: &'static str) -> Parameter {

@@ -8,9 +8,10 @@
 //!   ! Access-Control-Allow-Origin
 //! ```
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
-use super::pattern::{Asked, Pattern, fill, split_url};
+use super::pattern::{Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, fill, split_url};
 use super::{MAX_RULES, Remark, rule_lines};
 use crate::keys::escaped;
 
@@ -36,6 +37,8 @@ struct Line {
     replaces: bool,
     /// The value that is added.
     value: Option<String>,
+    /// How many placeholders that value has.
+    placeholders: usize,
 }
 
 /// The blocks in a `_headers` file.
@@ -57,6 +60,7 @@ impl HeaderRules {
     pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
         let mut rules = Self::default();
         let mut bytes = 0;
+        let mut placeholders = 0;
         let mut is_below_wrong_path = false;
         for (number, line) in rule_lines(text) {
             bytes += if is_pattern(line) { 0 } else { line.len() };
@@ -64,7 +68,7 @@ impl HeaderRules {
             if is_below_wrong_path && !is_pattern(line) {
                 continue;
             }
-            match rules.add(line) {
+            match rules.add(line, &mut placeholders) {
                 Ok(None) => {}
                 Ok(Some(name)) => remarks.push(Remark::warning(number, format!("{name} has no effect here, and is left out"))),
                 Err(why) => remarks.push(Remark::error(number, why)),
@@ -78,7 +82,7 @@ impl HeaderRules {
     }
 
     /// Returns the name of a header that it has skipped.
-    fn add(&mut self, line: &str) -> Result<Option<String>, String> {
+    fn add(&mut self, line: &str, all_placeholders: &mut usize) -> Result<Option<String>, String> {
         if is_pattern(line) {
             return Pattern::parse(line).map(|pattern| self.0.push((pattern, Vec::new()))).map(|()| None);
         }
@@ -93,10 +97,15 @@ impl HeaderRules {
             return Ok(Some(name));
         }
         check_response_header(&name, value.unwrap_or_default())?;
-        let (_, lines) = self.0.last_mut().ok_or("a header needs a path above it")?;
+        let (pattern, lines) = self.0.last_mut().ok_or("a header needs a path above it")?;
+        let placeholders = count_placeholders(value.unwrap_or_default(), &Vec::from_iter(pattern.names()));
+        *all_placeholders += placeholders;
+        if placeholders > 0 && *all_placeholders > MAX_PLACEHOLDERS {
+            return Err(format!("the headers of a site can have at most {MAX_PLACEHOLDERS} placeholders in their values"));
+        }
         let is_list = !["content-type", "content-encoding"].contains(&name.as_str());
         let adds = value.is_some() && is_list && (is_addition || lines.iter().any(|earlier| earlier.name == name));
-        lines.push(Line { name, replaces: !adds, value: value.map(str::to_owned) });
+        lines.push(Line { name, replaces: !adds, value: value.map(str::to_owned), placeholders });
         Ok(None)
     }
 
@@ -109,15 +118,16 @@ impl HeaderRules {
     /// own, so an empty list removes the header.
     pub fn of(&self, asked: &Asked<'_>, path: &str) -> BTreeMap<&str, Vec<String>> {
         let mut headers = BTreeMap::<_, Vec<_>>::new();
+        let url = LazyCell::new(|| SplitUrl::new(asked, path));
         for (pattern, lines) in &self.0 {
-            let Some(captures) = pattern.matches(asked, path) else { continue };
-            let captures = Vec::from_iter(captures.into_iter().map(|(name, text)| (name, escaped(text))));
-            for Line { name, replaces, value } in lines {
+            let Some(captures) = pattern.matches(&url) else { continue };
+            let captures = LazyCell::new(|| Vec::from_iter(captures.into_iter().map(|(name, text)| (name, escaped(text)))));
+            for Line { name, replaces, value, placeholders } in lines {
                 let values = headers.entry(name.as_str()).or_default();
                 if *replaces {
                     values.clear();
                 }
-                values.extend(value.as_ref().map(|value| fill(value, &captures)));
+                values.extend(value.as_ref().map(|value| if *placeholders == 0 { value.clone() } else { fill(value, &captures) }));
             }
         }
         headers
@@ -271,5 +281,12 @@ mod tests {
             assert!(matches!(remarks(text)[..], [Remark { line: 2, is_error: true, .. }]), "{text}");
         }
         assert!(matches!(remarks("/\n Netlify-Vary: query")[..], [Remark { line: 2, is_error: false, .. }]));
+    }
+
+    #[test]
+    fn headers_cannot_repeat_a_path_without_limit() {
+        let block = "/*\n  + A: :splat\n";
+        assert!(remarks(&block.repeat(MAX_PLACEHOLDERS)).is_empty());
+        assert!(remarks(&block.repeat(MAX_PLACEHOLDERS + 1))[0].is_error);
     }
 }

@@ -3,10 +3,15 @@
 //! `:name` matches one segment, and one `*` matches any text, including slashes. A pattern that is a URL matches
 //! only its host name. A final slash does not matter, unless the pattern begins with `=`: then `=/a` does not match
 //! `/a/`, and neither `=/a/` nor `=/a/*` matches `/a`.
+//!
+//! A site may have thousands of patterns. So a path is split once, and no comparison reads more than its pattern's length.
 
 use percent_encoding::percent_decode_str;
 
 use crate::keys::is_folder;
+
+/// The most placeholders in a rule, and in all headers of a site. Each may repeat a visitor's whole path.
+pub(super) const MAX_PLACEHOLDERS: usize = 100;
 
 /// A pattern, without percent-encoding.
 #[derive(Debug)]
@@ -49,6 +54,29 @@ pub struct Asked<'a> {
     pub languages: &'a str,
     /// The value of `Cookie`.
     pub cookies: &'a str,
+}
+
+/// A path without its first slash, or a host name, with the positions of its separators.
+struct Parts<'a> {
+    text: &'a str,
+    separators: Vec<usize>,
+}
+
+/// What patterns are compared with.
+pub(super) struct SplitUrl<'a> {
+    is_https: bool,
+    host: Parts<'a>,
+    path: Parts<'a>,
+    /// How many slashes the path ends with.
+    final_slashes: usize,
+}
+
+impl<'a> SplitUrl<'a> {
+    /// A path without its first slash, under the scheme and the host name of a request.
+    pub(super) fn new(asked: &Asked<'a>, path: &'a str) -> Self {
+        let final_slashes = path.len() - path.trim_end_matches('/').len();
+        Self { is_https: asked.is_https, host: Parts::new(asked.host, '.'), path: Parts::new(path, '/'), final_slashes }
+    }
 }
 
 /// The names of the placeholders and what they have matched. That of the `*` is `splat`.
@@ -99,7 +127,11 @@ impl Pattern {
             Some('*') => FinalSlash::BeforeSplat,
             Some(_) => FinalSlash::Forbidden,
         };
-        Ok(Self { host, is_plain_only: base.starts_with("http:"), segments, splat, final_slash })
+        let pattern = Self { host, is_plain_only: base.starts_with("http:"), segments, splat, final_slash };
+        if pattern.names().count() > MAX_PLACEHOLDERS {
+            return Err(format!("a path can have at most {MAX_PLACEHOLDERS} placeholders"));
+        }
+        Ok(pattern)
     }
 
     /// The host name to which it is limited.
@@ -113,49 +145,58 @@ impl Pattern {
         parts.filter_map(|part| part.strip_prefix(':')).chain(self.splat.as_ref().map(|_| "splat"))
     }
 
-    /// Matches a path without its first slash, under the request's host name.
-    pub(super) fn matches<'a>(&'a self, asked: &Asked<'a>, path: &'a str) -> Option<Captures<'a>> {
+    /// What its placeholders stand for, if it matches.
+    pub(super) fn matches<'a>(&'a self, url: &SplitUrl<'a>) -> Option<Captures<'a>> {
+        let path = url.path.text;
         let has_right_end = match self.final_slash {
             FinalSlash::Optional => true,
             FinalSlash::Required => is_folder(path),
             FinalSlash::Forbidden => !is_folder(path),
-            FinalSlash::BeforeSplat => path.matches('/').count() >= self.segments.len(),
+            FinalSlash::BeforeSplat => url.path.separators.len() >= self.segments.len(),
         };
         if !has_right_end {
             return None;
         }
         let mut captures = Vec::new();
         if let Some(host) = &self.host {
-            let rest = match_parts(host.split('.'), asked.host, '.', &mut captures)?;
-            if !rest.is_empty() || self.is_plain_only && asked.is_https {
+            let rest = url.host.strip(host.split('.'), &mut captures)?;
+            if !rest.is_empty() || self.is_plain_only && url.is_https {
                 return None;
             }
         }
-        let path = match_parts(self.segments.iter().map(String::as_str), path, '/', &mut captures)?;
+        let path = url.path.strip(self.segments.iter().map(String::as_str), &mut captures)?;
         let Some((start, end)) = &self.splat else { return path.is_empty().then_some(captures) };
-        let rest = if end.is_empty() { path } else { path.trim_end_matches('/') };
+        let rest = if end.is_empty() { path } else { path.get(..path.len().saturating_sub(url.final_slashes))? };
         captures.push(("splat", rest.strip_prefix(start)?.strip_suffix(end)?));
         Some(captures)
     }
 }
 
-/// Matches the first segments of a path or labels of a host name. Returns the text after them.
-fn match_parts<'a>(
-    parts: impl Iterator<Item = &'a str>,
-    mut text: &'a str,
-    separator: char,
-    captures: &mut Captures<'a>,
-) -> Option<&'a str> {
-    for wanted in parts {
-        let part;
-        (part, text) = text.split_once(separator).unwrap_or((text, ""));
-        match wanted.strip_prefix(':') {
-            Some(name) if !part.is_empty() => captures.push((name, part)),
-            None if wanted == part => {}
-            Some(_) | None => return None,
-        }
+impl<'a> Parts<'a> {
+    fn new(text: &'a str, separator: char) -> Self {
+        Self { text, separators: text.match_indices(separator).map(|(at, _)| at).collect() }
     }
-    Some(text)
+
+    /// Matches the first segments of a path or labels of a host name. Returns the text after them.
+    fn strip(&self, pattern: impl Iterator<Item = &'a str>, captures: &mut Captures<'a>) -> Option<&'a str> {
+        let mut start = 0;
+        for (index, wanted) in pattern.enumerate() {
+            let end = self.separators.get(index).copied().unwrap_or(self.text.len());
+            let part = self.text.get(start..end)?;
+            match wanted.strip_prefix(':') {
+                Some(name) if !part.is_empty() => captures.push((name, part)),
+                None if wanted == part => {}
+                Some(_) | None => return None,
+            }
+            start = self.text.len().min(end + 1);
+        }
+        self.text.get(start..)
+    }
+}
+
+/// How many placeholders with these names [`fill`] would replace in a text.
+pub(super) fn count_placeholders(text: &str, names: &[&str]) -> usize {
+    text.split(':').skip(1).filter(|piece| names.iter().any(|name| !name.is_empty() && piece.starts_with(name))).count()
 }
 
 /// Replaces the placeholders in a text. Any other colon stays, as in `/wiki/Special:Search`.
@@ -209,7 +250,9 @@ mod tests {
             ("=/*.js", "a.js/", None),
         ] {
             let pattern = Pattern::parse(pattern).unwrap();
-            let found = pattern.matches(&Asked::default(), path).map(|all| all.iter().map(|(_, text)| *text).collect::<Vec<_>>().join(" "));
+            let found = pattern
+                .matches(&SplitUrl::new(&Asked::default(), path))
+                .map(|all| all.iter().map(|(_, text)| *text).collect::<Vec<_>>().join(" "));
             assert_eq!(found.as_deref(), captured, "{pattern:?} {path}");
         }
     }

@@ -9,12 +9,14 @@
 //! /*                 /index.html                 200     the fallback of a single-page application
 //! ```
 
+mod request;
 mod rule;
 
 use std::cell::LazyCell;
 
 use percent_encoding::percent_decode_str;
 
+use self::request::ParsedRequest;
 pub use self::rule::header_word;
 use self::rule::{Action, Rule};
 use super::pattern::{Asked, split_url};
@@ -83,7 +85,8 @@ impl Redirects {
 
     /// Whether the route of a path may depend on the visitor's language or cookies.
     pub fn has_conditions_for(&self, asked: &Asked<'_>) -> bool {
-        self.0.iter().any(|rule| rule.has_conditions() && rule.from.matches(asked, asked.path).is_some())
+        let request = ParsedRequest::new(asked);
+        self.0.iter().any(|rule| rule.has_conditions() && rule.from.matches(request.url()).is_some())
     }
 
     /// Routes a request. It gets the first of: a forced rule; its file; a redirect; a file that is carried along from
@@ -108,9 +111,10 @@ impl Redirects {
 
     /// The rule that applies, with its target. A rule for `https://` serves plain HTTP only if none for `http://` does.
     fn first_match(&self, asked: &Asked<'_>, has_own_file: bool) -> Option<(&Rule, String)> {
+        let request = ParsedRequest::new(asked);
         let rules = || self.0.iter().filter(|rule| rule.is_forced || !has_own_file);
-        let has_plain_rule = LazyCell::new(|| rules().any(|rule| rule.from.is_plain_only && rule.target(asked).is_some()));
-        let mut matches = rules().filter_map(|rule| Some((rule, rule.target(asked)?)));
+        let has_plain_rule = LazyCell::new(|| rules().any(|rule| rule.from.is_plain_only && rule.target(&request).is_some()));
+        let mut matches = rules().filter_map(|rule| Some((rule, rule.target(&request)?)));
         matches.find(|(rule, _)| asked.is_https || rule.from.host().is_none() || rule.from.is_plain_only || !*has_plain_rule)
     }
 }
@@ -295,6 +299,7 @@ mod tests {
             "/a /:id",
             "/* https://b:splat",
             "/{{ a }} /b",
+            &format!("/* /{}", ":splat".repeat(101)),
         ] {
             assert_eq!(first_line(&format!("/x /y\n\n{line}")), Some(3), "{line}");
         }

@@ -88,7 +88,7 @@ fn start_node(origin: &str) -> Node {
 }
 
 /// Starts a server that sends the secret for whatever some real one might take for a path below `/app/admin`.
-fn lenient_origin() -> String {
+pub(crate) fn lenient_origin() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {

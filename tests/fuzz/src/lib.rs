@@ -11,6 +11,7 @@
 #![expect(clippy::disallowed_methods, reason = "a signature needs the time")]
 
 mod connection;
+pub mod cost;
 mod credentials;
 pub mod guarded;
 mod random;

@@ -1,11 +1,13 @@
-//! Runs the access fuzzer for longer than the test suite does. The exit code is 1 if it finds a leak.
+//! Runs the access fuzzer for longer than the test suite does. The exit code is 1 if it finds a leak, or a request
+//! that costs too much.
 
 #![expect(clippy::print_stdout, reason = "the result is this program's output")]
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
-use gossip_cdn_fuzz::{Target, run, start_node};
+use gossip_cdn_fuzz::{Target, cost, run, start_node};
 
 /// Asks a node for a private object in many spellings, and checks that only the right key gets it.
 ///
@@ -21,6 +23,9 @@ struct Arguments {
     /// The number of connections
     #[arg(long, default_value_t = 4)]
     threads: usize,
+    /// The most processor time that one large request may cost a node. The default is for an optimised build
+    #[arg(long, value_name = "TIME", default_value = "60ms", value_parser = humantime::parse_duration, conflicts_with = "node")]
+    max_cost: Duration,
     /// Tests a running node instead, such as http://127.0.0.1:7701. This overwrites objects in the buckets backups and other
     #[arg(long, value_name = "URL", requires_all = ["key", "other_key"])]
     node: Option<String>,
@@ -33,11 +38,18 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let Arguments { requests, seed, threads, node, key, other_key } = Arguments::parse();
+    let Arguments { requests, seed, threads, max_cost, node, key, other_key } = Arguments::parse();
     gossip_cdn_cluster::overtime::allow();
     let (_node, target) = if let (Some(url), Some(key), Some(other_key)) = (node, key, other_key) {
         (None, Target { authority: url.trim_start_matches("http://").trim_end_matches('/').to_owned(), key, other_key })
     } else {
+        match cost::run(max_cost) {
+            Ok(report) => println!("{report}"),
+            Err(finding) => {
+                println!("a request costs too much: {finding}");
+                return ExitCode::FAILURE;
+            }
+        }
         let (node, target) = start_node();
         (Some(node), target)
     };

@@ -2,10 +2,11 @@
 
 use percent_encoding::{CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use super::request::ParsedRequest;
 use super::with_query;
 use crate::keys::escaped;
 use crate::site::headers::check_request_header;
-use crate::site::pattern::{Asked, Pattern, fill, split_url};
+use crate::site::pattern::{Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, fill, split_url};
 
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
 const REWRITES: [u16; 4] = [200, 404, 410, 451];
@@ -99,6 +100,9 @@ impl Rule {
 
     fn check_placeholders(&self) -> Result<(), String> {
         let known = Vec::from_iter(self.from.names().chain(self.parameters.iter().filter_map(|(_, value)| value.strip_prefix(':'))));
+        if known.len() > MAX_PLACEHOLDERS || count_placeholders(&self.to, &known) > MAX_PLACEHOLDERS {
+            return Err(format!("a rule can have at most {MAX_PLACEHOLDERS} placeholders"));
+        }
         let rest = fill(&self.to, &Vec::from_iter(known.iter().map(|name| (*name, "x".to_owned()))));
         // Any other colon is text, as in `/wiki/Special:Search`.
         let unknown = ["/:", "=:"].iter().flat_map(|start| rest.split(start).skip(1)).find(|text| text.starts_with(char::is_alphabetic));
@@ -116,46 +120,47 @@ impl Rule {
     }
 
     /// Where it leads a request, if it matches. The request's query goes along, unless the rule has used it.
-    pub(super) fn target(&self, asked: &Asked<'_>) -> Option<String> {
-        let captures = self.from.matches(asked, asked.path)?;
-        let as_sent = self.from.matches(asked, asked.encoded_path).filter(|_| self.action == Action::Proxy);
+    pub(super) fn target(&self, request: &ParsedRequest<'_>) -> Option<String> {
+        let captures = self.from.matches(request.url())?;
+        if !self.matches_query(request) || !self.meets_conditions(request) {
+            return None;
+        }
+        // Only from here on does the work depend on the size of the request.
+        let asked = &request.asked;
+        let as_sent = if self.action == Action::Proxy { self.from.matches(&SplitUrl::new(asked, asked.encoded_path)) } else { None };
         let mut values = match as_sent {
             Some(captures) => Vec::from_iter(captures.into_iter().map(|(name, text)| (name, text.to_owned()))),
             None => Vec::from_iter(captures.into_iter().map(|(name, text)| (name, escaped(text)))),
         };
-        values.extend(self.match_parameters(asked.query)?);
+        for (name, wanted) in &self.parameters {
+            if let Some(placeholder) = wanted.strip_prefix(':') {
+                values.push((placeholder, escaped(request.query().values.get(name.as_str())?).replace('&', "%26")));
+            }
+        }
         let mut target = fill(&self.to, &values);
         if target.starts_with("//") && !self.to.starts_with("//") {
             target = format!("/{}", target.trim_start_matches('/'));
         }
         let is_endless = matches!(self.action, Action::Redirect(_)) && self.parameters.is_empty() && leads_back(&target, asked);
         let query = if self.parameters.is_empty() { asked.query } else { "" };
-        (self.meets_conditions(asked) && !is_endless).then(|| with_query(target, query))
+        (!is_endless).then(|| with_query(target, query))
     }
 
-    /// The values of the placeholders, if a query has exactly the rule's parameters.
-    fn match_parameters(&self, query: &str) -> Option<Vec<(&str, String)>> {
-        let sent = Vec::from_iter(query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, ""))));
-        let mut values = Vec::new();
-        for (name, wanted) in &self.parameters {
-            let value = decode(sent.iter().find(|(found, _)| found == name)?.1);
-            match wanted.strip_prefix(':') {
-                Some(placeholder) => values.push((placeholder, escaped(&value).replace('&', "%26"))),
-                None if *wanted == value => {}
-                None => return None,
-            }
+    /// Whether the rule has no parameters, or a request has exactly those.
+    fn matches_query(&self, request: &ParsedRequest<'_>) -> bool {
+        if self.parameters.is_empty() {
+            return true;
         }
-        (self.parameters.is_empty() || sent.len() == self.parameters.len()).then_some(values)
+        let query = request.query();
+        let is_sent = |(name, wanted): &(String, String)| {
+            query.values.get(name.as_str()).is_some_and(|value| wanted.starts_with(':') || wanted == value)
+        };
+        query.count == self.parameters.len() && self.parameters.iter().all(is_sent)
     }
 
-    fn meets_conditions(&self, asked: &Asked<'_>) -> bool {
-        let cookies = || asked.cookies.split(';').filter_map(|cookie| cookie.trim().split_once('='));
-        let has_cookie = |wanted: &String| cookies().any(|(name, _)| name.eq_ignore_ascii_case(wanted));
-        // Pages that were written for Netlify store the visitor's choice in this cookie.
-        let chosen = cookies().find(|(name, _)| *name == "nf_lang").map_or(asked.languages, |(_, value)| value);
-        let language = chosen.split([',', ';']).next().unwrap_or_default().trim().to_ascii_lowercase();
-        let speaks = |wanted: &String| language == *wanted || language.split('-').next() == Some(wanted);
-        (self.languages.is_empty() || self.languages.iter().any(speaks)) && (self.cookies.is_empty() || self.cookies.iter().any(has_cookie))
+    fn meets_conditions(&self, request: &ParsedRequest<'_>) -> bool {
+        let has_language = self.languages.is_empty() || self.languages.iter().any(|language| request.prefers(language));
+        has_language && (self.cookies.is_empty() || self.cookies.iter().any(|name| request.has_cookie(name)))
     }
 }
 
