@@ -15,6 +15,7 @@
 
 mod build;
 mod cloudflare;
+mod host_features;
 mod netlify;
 mod release;
 

@@ -13,7 +13,7 @@ use gossip_cdn_schema::site::{Password, RULE_FILES, Remark, Rules};
 use tokio::task::spawn_blocking;
 use walkdir::WalkDir;
 
-use super::{cloudflare, netlify};
+use super::{cloudflare, host_features, netlify};
 use crate::Error;
 use crate::client::printable;
 use crate::get::part::hash_of;
@@ -34,7 +34,7 @@ pub enum Dialect {
 #[derive(Debug)]
 pub struct Build {
     pub(super) root: PathBuf,
-    dialect: Dialect,
+    pub(super) dialect: Dialect,
     /// The hash of each file, by its path in the folder.
     pub(super) files: BTreeMap<String, ContentHash>,
     /// The texts of the rule files, without passwords, and with the rules of `netlify.toml` at their ends.
@@ -52,7 +52,8 @@ pub struct Build {
 
 impl Build {
     /// Reads a folder, with its `_redirects` and `_headers`, and the `netlify.toml` of its project. Fails if a file
-    /// cannot be published, or if a rule cannot be honoured; the error then names each such line.
+    /// cannot be published, if a rule cannot be honoured, or if the project needs another host's functions or forms.
+    /// The error then names each such line.
     pub async fn read(root: PathBuf, dialect: Dialect) -> Result<Self, Error> {
         if !root.is_dir() {
             return Err(Error::Usage(format!("{} is not a folder; give the one that your build has written", root.display())));
@@ -67,14 +68,27 @@ impl Build {
             let entry = entry.map_err(|error| Error::Failed(format!("cannot read the folder: {error}")))?;
             if entry.depth() > 0 && !entry.file_type().is_dir() {
                 build.add(entry.path(), entry.file_type().is_file())?;
+            } else if entry.depth() > 0 {
+                host_features::check_foreign_rules(&mut build, entry.path())?;
             }
         }
-        netlify::add_rules(&mut build)?;
+        let projects = projects_near(&root);
+        netlify::add_rules(&mut build, &projects)?;
+        for project in &projects {
+            host_features::check_project(&mut build, project)?;
+        }
+        host_features::check_files(&mut build)?;
         if !build.errors.is_empty() {
+            // A project may name a folder with functions that is also examined by default.
+            let mut named = BTreeSet::new();
+            build.errors.retain(|error| named.insert(error.clone()));
             let more = build.errors.len().saturating_sub(MAX_NAMED);
             build.errors.truncate(MAX_NAMED);
             build.errors.extend((more > 0).then(|| format!("and {more} more")));
-            return Err(Error::Failed(format!("nothing was published, because of these rules:\n{}", build.errors.join("\n"))));
+            return Err(Error::Failed(format!(
+                "nothing was published, because a node cannot honour these lines:\n{}",
+                build.errors.join("\n")
+            )));
         }
         let Rules { redirects, headers } = Rules::parse(&build.rules).map_err(Error::Failed)?;
         build.proxy_targets.extend(redirects.servers().map(str::to_ascii_lowercase));
@@ -146,6 +160,16 @@ impl Build {
             list.push(printable(&format!("{}:{}: {}", file.display(), line.unwrap_or(remark.line), remark.why)));
         }
     }
+}
+
+/// The roots of the projects to which a folder may belong, the nearest first. The search upwards ends with the folder's
+/// repository, or else with its parent or the current folder.
+fn projects_near(folder: &Path) -> Vec<PathBuf> {
+    let absolute = folder.canonicalize().unwrap_or_default();
+    let current = Path::new(".").canonicalize().ok();
+    let depth_of = |is_end: &dyn Fn(&Path) -> bool| absolute.ancestors().position(is_end);
+    let depth = depth_of(&|place| place.join(".git").exists()).or_else(|| depth_of(&|place| Some(place) == current.as_deref()));
+    absolute.ancestors().take(depth.unwrap_or_default().max(1) + 1).map(Path::to_path_buf).collect()
 }
 
 /// Whether an entry of a folder is hidden. What the user named is not.

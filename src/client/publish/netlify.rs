@@ -9,7 +9,7 @@ use gossip_cdn_schema::site::redirects::header_word;
 use serde::Deserialize;
 use toml::{Spanned, Table, Value};
 
-use super::{Build, Dialect};
+use super::{Build, Dialect, host_features};
 use crate::Error;
 use crate::client::printable;
 
@@ -23,6 +23,8 @@ struct Project {
     redirects: Vec<Spanned<Table>>,
     headers: Vec<Spanned<Table>>,
     edge_functions: Vec<Spanned<Table>>,
+    build: Table,
+    functions: Table,
     /// Netlify ignores the rules in here.
     context: Table,
 }
@@ -55,8 +57,9 @@ struct Headers {
 
 /// Adds the rules of the nearest file. Fails if one further up restricts access, because it may be the one that is
 /// meant.
-pub(super) fn add_rules(build: &mut Build) -> Result<(), Error> {
-    for (distance, file) in files_near(&build.root).iter().enumerate() {
+pub(super) fn add_rules(build: &mut Build, projects: &[PathBuf]) -> Result<(), Error> {
+    let files = Vec::from_iter(projects.iter().map(|project| project.join(FILE)).filter(|file| file.is_file()));
+    for (distance, file) in files.iter().enumerate() {
         let name = printable(&file.to_string_lossy());
         let text = std::fs::read_to_string(file).map_err(|error| Error::of_file("read", file, &error))?;
         let line_at = |offset: usize| 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
@@ -67,6 +70,13 @@ pub(super) fn add_rules(build: &mut Build) -> Result<(), Error> {
         if restricts_access(&project.context) || distance > 0 && entries.any(|entry| restricts_access(entry.get_ref())) {
             let why = format!("{name} restricts access in a place that does not count; move that to the top level of the nearest {FILE}");
             return Err(Error::Failed(why));
+        }
+        for entry in &project.edge_functions {
+            let why = "this needs Netlify's functions; run the function at a server of your own behind a proxy rule, and remove this entry";
+            build.report(vec![Remark::error(line_at(entry.span().start), why.to_owned())], file, None);
+        }
+        for folder in function_folders(&project) {
+            host_features::refuse_functions(build, &file.with_file_name(folder))?;
         }
         if distance == 0 {
             add_project(build, project, file, line_at);
@@ -92,10 +102,6 @@ fn add_project(build: &mut Build, project: Project, file: &Path, line_at: impl F
             Ok(headers) => build.add_headers(&Headers::block(&headers), Dialect::Netlify, file, Some(line)),
             Err(_) => refuse(build, line, "a block of headers has for and values"),
         }
-    }
-    for entry in project.edge_functions {
-        let why = "this needs Netlify's functions; run the function at a server of your own behind a proxy rule, and remove this entry";
-        refuse(build, line_at(entry.span().start), why);
     }
 }
 
@@ -135,14 +141,15 @@ fn text_of(value: &Value, separator: &str) -> String {
     }
 }
 
-/// The files of the projects to which a folder may belong, the nearest first. The search upwards ends with the folder's
-/// repository, or else with its parent or the current folder.
-fn files_near(folder: &Path) -> Vec<PathBuf> {
-    let absolute = folder.canonicalize().unwrap_or_default();
-    let current = Path::new(".").canonicalize().ok();
-    let depth_of = |is_end: &dyn Fn(&Path) -> bool| absolute.ancestors().position(is_end);
-    let depth = depth_of(&|place| place.join(".git").exists()).or_else(|| depth_of(&|place| Some(place) == current.as_deref()));
-    absolute.ancestors().take(depth.unwrap_or_default().max(1) + 1).map(|place| place.join(FILE)).filter(|file| file.is_file()).collect()
+/// The folders with functions that a project names, relative to its file.
+fn function_folders(project: &Project) -> Vec<PathBuf> {
+    let base = Path::new(project.build.get("base").and_then(Value::as_str).unwrap_or_default().trim_start_matches('/'));
+    let mut settings = vec![project.functions.get("directory")];
+    for table in project.context.values().filter_map(Value::as_table).chain([&project.build]) {
+        let functions = table.get("functions");
+        settings.extend([table.get("edge_functions"), functions, functions.and_then(|functions| functions.get("directory"))]);
+    }
+    settings.into_iter().flatten().filter_map(Value::as_str).map(|folder| base.join(folder.trim_start_matches('/'))).collect()
 }
 
 /// Whether a table asks for a password or a role.

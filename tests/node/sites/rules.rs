@@ -203,3 +203,40 @@ fn a_file_that_is_compressed_already_gets_its_coding_and_a_fallback_page_does_no
     let coding = |path| send("HEAD", &node.url(path), &[("host", NAME)], None).header("content-encoding").to_owned();
     assert_eq!(["/a.js.br", "/missing.br"].map(coding), ["br", ""]);
 }
+
+#[test]
+fn a_project_that_needs_another_hosts_functions_forms_or_access_rules_is_refused() {
+    let node = Node::locked();
+    let publish = |files: &[(&str, &str)]| {
+        let project = Folder::with(&[files, &[("dist/index.html", "page"), ("dist/staff/index.html", "secret")]].concat());
+        admin(&node, &["publish", &format!("{}/dist", project.path()), "site", "--domain", NAME])
+    };
+    let login = "export default () => new Response('', {status: 401});\nexport const config = {path: '/staff/*'};";
+    for (file, text, why) in [
+        ("netlify/edge-functions/auth.js", login, "1: this function would not run"),
+        ("netlify/functions/auth/index.mts", login, "1: this function"),
+        (".netlify/v1/edge-functions/auth.ts", login, "1: this function"),
+        ("functions/staff/_middleware.ts", "", "1: this function"),
+        ("functions/staff.js", "export async function onRequestGet() {}", "1: this function"),
+        ("dist/_worker.js", "", "1: this function"),
+        ("middleware.ts", "import { next } from '@vercel/edge';", "1: this function"),
+        ("dist/contact.html", "<form>\n<form name=\"a>b\" data-netlify=\"true\">", "2: this form"),
+        ("dist/contact.html", "<FORM\nmethod=post netlify>", "1: this form"),
+        ("dist/staff/.htaccess", "# Staff only\nRequire valid-user", "2: a node does not read"),
+    ] {
+        let said = publish(&[(file, text)]).expect(1).said;
+        assert!(said.contains(&format!("{file}:{why}")), "{said}");
+    }
+    for settings in ["build.edge_functions = 'edge'", "functions.directory = 'edge/'", "context.production.functions = './edge'"] {
+        assert!(publish(&[("netlify.toml", settings), ("edge/auth.js", login)]).expect(1).said.contains("auth.js:1: "), "{settings}");
+    }
+    assert_eq!(node.as_admin("GET", "/-/sites/site").status, 404);
+
+    let harmless = [
+        ("netlify/functions/.gitkeep", ""),
+        ("functions/sum.js", "export const sum = 1;"),
+        ("dist/post.html", "<form class='a netlify b' action=/netlify> netlify &lt;form netlify>"),
+        ("vercel.json", "{}"),
+    ];
+    assert!(publish(&harmless).expect(0).said.contains("vercel.json:1: a node does not read this file"));
+}
