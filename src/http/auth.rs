@@ -44,6 +44,8 @@ use crate::syntax::flags::is_set;
 const OPEN: [&str; 3] = ["/healthz", "/openapi.json", "/readyz"];
 /// The same for the files of the console, and for the routes of other nodes, which authenticate with their TLS keys.
 const OPEN_BELOW: [&str; 2] = ["/-/assets/", "/gossip/"];
+/// The most lines of `Authorization` in a request for an origin. Each is compared with all keys. HTTP allows only one.
+const MAX_CREDENTIALS: usize = 4;
 
 /// The service of the worker that handles a request.
 pub(crate) fn service_of(request: &HttpRequest) -> Result<&Data<Service>, Error> {
@@ -251,14 +253,22 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
 }
 
 /// Whether a request that is meant for another server has a key of a network like this one.
-pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> bool {
+pub(crate) async fn has_own_key(request: &HttpRequest, service: &Service) -> Result<bool, Error> {
+    if request.headers().get_all(header::AUTHORIZATION).count() > MAX_CREDENTIALS {
+        return Err(Error::Invalid("bad-request", format!("A request can have at most {MAX_CREDENTIALS} Authorization headers.")));
+    }
     let is_bearer =
         request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"bearer"));
     let is_root_id = |id: &str| service.settings.root_key.as_ref().is_some_and(|key| key.id == id);
     // An application has no such token, so it is refused whatever its secret is.
     let is_root_token = |credential: &str| is_bearer && credential.split_once(':').is_some_and(|(id, _)| is_root_id(id));
     let address = request::sender_of(request).address;
-    possible_credentials(request.headers()).any(|credential| is_root_token(&credential) || service.is_own_key(&credential, address))
+    for credential in possible_credentials(request.headers()) {
+        if is_root_token(&credential) || Box::pin(service.is_own_key(&credential, address)).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The range that a request names in a payload of that size, if it names exactly one.

@@ -223,7 +223,6 @@ impl<F: Files> Visit<'_, F> {
         let site_name = &self.name.record.name;
         let not_allowed = || Problem::internal(format_args!("run `gossip-cdn site allow-proxy {site_name} {}` first", proxy.server));
         let origin = site.origin_at(&proxy.server, self.name).ok_or_else(not_allowed)?;
-        self.files.admit_for_origin(checks.has_password).map_err(|error| self.files.problem(error))?;
         self.ask(origin, decision.terms_for(proxy), decision.sharing, checks, body).await
     }
 

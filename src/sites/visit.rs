@@ -33,7 +33,7 @@ pub trait Files {
     fn problem(&self, error: Error) -> Problem;
 
     /// Admits a request that goes to an origin. Unless `has_site_password`, it fails if that has a key of the network.
-    fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error>;
+    fn admit_for_origin(&self, has_site_password: bool) -> impl Future<Output = Result<(), Error>>;
 
     /// Admits a request for the files of a series, which everybody may read.
     fn admit_for_release(&self, series: Series) -> Result<(), Error>;
@@ -106,7 +106,6 @@ impl<F: Files> Visit<'_, F> {
                 Some(origin) => {
                     let passwords = self.sites.live_passwords(self.service, self.name).await;
                     checks.pass(&path, &passwords.map_err(|error| self.files.problem(error))?).await?;
-                    self.files.admit_for_origin(checks.has_password).map_err(|error| self.files.problem(error))?;
                     self.ask(origin, decision.terms.clone(), decision.sharing, &checks, body).await
                 }
                 None if self.name.record.settings.files == FileSource::Releases => {
@@ -151,6 +150,7 @@ impl<F: Files> Visit<'_, F> {
         checks: &Checks<'_>,
         body: Payload,
     ) -> Result<HttpResponse, Problem> {
+        self.files.admit_for_origin(checks.has_password).await.map_err(|error| self.files.problem(error))?;
         let destination = Destination { origin, name: &self.name.host, terms, sharing, has_site_password: checks.has_password };
         gossip_cdn_cache::serve(Data::clone(self.worker), destination, self.request, body).await
     }

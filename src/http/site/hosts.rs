@@ -51,14 +51,17 @@ impl Files for SiteBucket<'_> {
         errors::shared(error).0
     }
 
-    fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error> {
+    async fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error> {
         note(self.request, |details| details.kind = operations::on_file("cache", self.request.method()));
-        if !has_site_password && auth::has_own_key(self.request, self.service) {
+        // The request of a proxy rule has been admitted for its release.
+        if !self.request.extensions().contains::<Principal>() {
+            auth::admit_visitor(self.request, self.service)?;
+        }
+        if !has_site_password && auth::has_own_key(self.request, self.service).await? {
             let why = "This host name belongs to another server, which must not get a key of this network. Use the node's own address.";
             return Err(Error::Invalid("key-for-origin", why.to_owned()));
         }
-        // The request of a proxy rule has been admitted for its release.
-        if self.request.extensions().contains::<Principal>() { Ok(()) } else { auth::admit_visitor(self.request, self.service) }
+        Ok(())
     }
 
     fn admit_for_release(&self, series: Series) -> Result<(), Error> {

@@ -1,11 +1,12 @@
 //! Recognizes a key of this network in a request that is about to go to another server.
 //!
-//! Issued keys, admin keys and sessions are known by their ids. The id of the root key may be any word, such as
-//! `admin`, which may also be a user of the other server. So only its secret shows the root key.
+//! Generated keys, admin keys and sessions are known by the form of their ids. The id of the root key, or of a given or
+//! imported key, may be any word, such as `admin`, which may also be a user of the other server. So a credential is also
+//! compared with the secret of every key in the node's configuration and in the ledger, however the key got there.
 //!
 //! 1. The outcome tells a client whether it has guessed the secret. So each address gets [`BUDGET`] different wrong
-//!    guesses in a minute, and after that nothing is compared. A repeated password is no new guess.
-//! 2. Credentials with the root key's id have a budget of their own, which the tokens of an application cannot use up.
+//!    guesses in a minute, and after that chosen secrets pass. A repeated password is no new guess.
+//! 2. Credentials with the id of a key have a budget of their own, which the tokens of an application cannot use up.
 //! 3. None of this counts as a failed login. The users of the other server must neither be delayed, nor lock the
 //!    operator out.
 
@@ -15,13 +16,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use gossip_cdn_platform::admin_key::AdminKey;
-use gossip_cdn_protocol::model::grant::KeyId;
+use gossip_cdn_protocol::model::grant::{KeyId, Secret};
 use gossip_cdn_server::pool::subnet_of;
 use parking_lot::Mutex;
+use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 
-use super::{RootKey, SessionId};
-use crate::Service;
+use super::SessionId;
+use crate::{Error, Service};
 
 /// The different wrong guesses of an address in one [`WINDOW`]. The two budgets add up to the default limit of logins.
 const BUDGET: usize = 10;
@@ -30,7 +32,7 @@ const WINDOW: Duration = Duration::from_mins(1);
 /// Most entries in the table: about three megabytes. A full table is cleared.
 const MAX_ENTRIES: usize = 16_384;
 
-/// Compares credentials with the root key, within the budgets. All workers share it.
+/// Keeps the budgets of guesses. All workers share it.
 #[derive(Debug)]
 pub(super) struct LeakGuard {
     hasher: RandomState,
@@ -40,18 +42,78 @@ pub(super) struct LeakGuard {
 #[derive(Debug)]
 struct Window {
     since: Instant,
-    /// The hashes of the wrong guesses of each subnet, separately for those with the root key's id (`true`).
+    /// The hashes of the wrong guesses of each subnet, separately for those with the id of a key (`true`).
     guesses: BTreeMap<(IpAddr, bool), Vec<u64>>,
+}
+
+/// What a credential has in common with the keys that it was compared with.
+struct Comparison {
+    /// The text before the credential's first colon.
+    id: Option<String>,
+    /// The parts of the credential that may be a secret.
+    secrets: Vec<String>,
+    has_chosen_id: bool,
+    has_chosen_secret: bool,
+    /// Nobody can guess such a secret, so no budget applies.
+    has_generated_secret: bool,
 }
 
 impl Service {
     /// Whether a credential that a client at that address has sent for another server is a key of a network like this
     /// one. It may be `ID:SECRET`, or a secret alone.
-    pub fn is_own_key(&self, credential: &str, address: IpAddr) -> bool {
+    pub async fn is_own_key(&self, credential: &str, address: IpAddr) -> Result<bool, Error> {
         let is_own_id = |id: &str| id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || SessionId::parse(id).is_some();
-        let has_own_id = credential.split_once(':').is_some_and(|(id, _)| is_own_id(id));
-        has_own_id || self.settings.root_key.as_ref().is_some_and(|root| self.auth.leaks.has_secret(root, credential, address))
+        let mut comparison = Comparison::new(credential);
+        if comparison.id.as_deref().is_some_and(is_own_id) {
+            return Ok(true);
+        }
+        if let Some(root) = &self.settings.root_key {
+            comparison.add_key(Some(&root.id), &root.secret);
+        }
+        if let Some(admin) = &self.settings.admin_key {
+            comparison.add_key(None, &admin.secret);
+        }
+        let comparing = self.driver.look(move |node, _| {
+            for entry in node.ledger().entries() {
+                comparison.add_key(entry.key.chosen_id.as_deref(), &entry.key.secret);
+            }
+            comparison
+        });
+        let comparison = comparing.await?;
+        Ok(comparison.has_generated_secret || self.auth.leaks.recognizes(&comparison, address))
     }
+}
+
+impl Comparison {
+    fn new(credential: &str) -> Self {
+        let (id, after_id) = credential.split_once(':').unzip();
+        // Some APIs take a token in the place of the user name. A secret may contain a colon itself.
+        let whole = credential.strip_suffix(':').unwrap_or(credential);
+        Self {
+            id: id.map(str::to_owned),
+            secrets: after_id.into_iter().chain([whole]).map(str::to_owned).collect(),
+            has_chosen_id: false,
+            has_chosen_secret: false,
+            has_generated_secret: false,
+        }
+    }
+
+    /// Compares the credential with one more key. A key without a chosen id has a generated secret.
+    fn add_key(&mut self, chosen_id: Option<&str>, secret: &Secret) {
+        let has_secret = self.secrets.iter().any(|sent| is_same(sent, secret.reveal()));
+        if chosen_id.is_some() {
+            self.has_chosen_id |= self.id.as_deref() == chosen_id;
+            self.has_chosen_secret |= has_secret;
+        } else {
+            self.has_generated_secret |= has_secret;
+        }
+    }
+}
+
+/// Compares in a time that does not show where two texts differ. [`Secret::matches`] would hash a stranger's text again
+/// for each of a thousand keys.
+fn is_same(sent: &str, secret: &str) -> bool {
+    sent.as_bytes().ct_eq(secret.as_bytes()).into()
 }
 
 impl LeakGuard {
@@ -59,26 +121,20 @@ impl LeakGuard {
         Self { hasher: RandomState::new(), window: Mutex::new(Window { since: Instant::now(), guesses: BTreeMap::new() }) }
     }
 
-    fn has_secret(&self, root: &RootKey, credential: &str, address: IpAddr) -> bool {
-        let (has_root_id, secret) = match credential.split_once(':') {
-            Some((id, secret)) if !secret.is_empty() => (id == root.id, secret),
-            // Some APIs take a token in the place of the user name.
-            Some((secret, _)) => (false, secret),
-            None => (false, credential),
-        };
+    /// Whether a credential has a chosen secret, and its sender may still learn that.
+    fn recognizes(&self, comparison: &Comparison, address: IpAddr) -> bool {
+        let guess = self.hasher.hash_one(&comparison.secrets);
         let mut window = self.window.lock();
         if window.since.elapsed() >= WINDOW || window.guesses.len() >= MAX_ENTRIES {
             *window = Window { since: Instant::now(), guesses: BTreeMap::new() };
         }
-        let guesses = window.guesses.entry((subnet_of(address), has_root_id)).or_default();
+        let guesses = window.guesses.entry((subnet_of(address), comparison.has_chosen_id)).or_default();
         if guesses.len() >= BUDGET {
             return false;
         }
-        // A secret may contain a colon itself.
-        if root.secret.matches(secret) | root.secret.matches(credential.strip_suffix(':').unwrap_or(credential)) {
+        if comparison.has_chosen_secret {
             return true;
         }
-        let guess = self.hasher.hash_one(credential);
         if !guesses.contains(&guess) {
             guesses.push(guess);
         }
@@ -88,12 +144,13 @@ impl LeakGuard {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::model::grant::Secret;
-
     use super::*;
 
     fn finds(guard: &LeakGuard, credential: &str, address: u32) -> bool {
-        guard.has_secret(&RootKey { id: "admin".into(), secret: Secret::new("the-secret") }, credential, address.to_be_bytes().into())
+        let mut comparison = Comparison::new(credential);
+        comparison.add_key(Some("admin"), &Secret::new("the-secret"));
+        comparison.add_key(Some("shop"), &Secret::new("the:secret"));
+        guard.recognizes(&comparison, address.to_be_bytes().into())
     }
 
     #[tokio::test(start_paused = true)]
@@ -125,9 +182,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_secret_with_a_colon_is_found_too() {
-        let root = RootKey { id: "admin".into(), secret: Secret::new("the:secret") };
         for credential in ["admin:the:secret", "the:secret", "the:secret:"] {
-            assert!(LeakGuard::new().has_secret(&root, credential, [1, 1, 1, 1].into()), "{credential}");
+            assert!(finds(&LeakGuard::new(), credential, 1), "{credential}");
         }
     }
 

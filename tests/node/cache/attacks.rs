@@ -182,3 +182,19 @@ fn a_target_beyond_16_kib_gets_414_under_every_name_and_reaches_no_origin() {
     assert_eq!(origin.count(), 0);
     assert_eq!(get(&node, &"/".repeat(16_384)).text(), "page");
 }
+
+#[test]
+fn no_kind_of_key_is_passed_on_with_or_without_its_id() {
+    let origin = Origin::start(|_, wire| wire.respond(200, "", ""));
+    let node = origin.behind(Node::locked());
+    let setup = br#"{"keys": {"shop": {"secret": "a-given-secret", "may": ["read"]}}}"#;
+    assert_eq!(node.ask_with(ROOT, "PUT", "/-/setup", &[("content-type", "application/json")], Some(setup)).status, 200);
+    for key in ["shop:a-given-secret".to_owned(), node.issue(&["read"]), node.admin_key()] {
+        let (_, secret) = key.split_once(':').unwrap();
+        for value in [basic(&key), basic(&format!("other:{secret}")), format!("Bearer {key}"), format!("Token {secret}")] {
+            get_with(&node, "/", &[("authorization", &value)]).problem(400);
+        }
+    }
+    assert_eq!(origin.count(), 0);
+    assert_eq!(get_with(&node, "/", &[("authorization", &basic("shop:the-users-password"))]).status, 200);
+}
