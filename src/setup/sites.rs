@@ -6,7 +6,7 @@ use gossip_cdn_platform::password;
 use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_sites::admission::{admit, check_logins, wrong_site};
+use gossip_cdn_sites::admission::{admit, check_keeps_passwords, check_logins, wrong_site};
 
 use crate::{HIDDEN, in_entry, invalid};
 
@@ -47,6 +47,7 @@ async fn stored_form(service: &Service, hosts: &ApiHosts, name: &str, mut site: 
         gossip_cdn_sites::hash_passwords(&mut site).map(|()| site).map_err(wrong_site)
     });
     let site = hashing.await.map_err(|_| Error::Stopped)??;
+    check_keeps_passwords(service, name, &site).await?;
     admit(service, hosts, name, &site).map(|()| site)
 }
 

@@ -2,6 +2,7 @@
 
 use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
+use gossip_cdn_schema::site::Series;
 use gossip_cdn_service::{Error, Service};
 
 /// The most logins in a site. No more would fit into its record, and each takes time to hash.
@@ -17,6 +18,28 @@ pub fn admit(service: &Service, hosts: &ApiHosts, name: &str, site: &SiteSetting
         return Err(wrong_site("a domain with * is for previews, which only a site with releases has"));
     }
     site.names().try_for_each(|domain| service.check_domain(hosts, name, domain))
+}
+
+/// Refuses settings under which an origin would answer the paths that a password of the live release protects now.
+pub async fn check_keeps_passwords(service: &Service, name: &str, site: &SiteSettings) -> Result<(), Error> {
+    if site.uses_releases() || site.origins.is_empty() || !stored_site(service, name)?.is_some_and(|old| old.uses_releases()) {
+        return Ok(());
+    }
+    let head = service.site_head(name, Series::Releases).await?.unwrap_or_default();
+    let is_kept =
+        |path: &str| site.rules.iter().any(|rule| rule.password.is_some() && rule.host.is_none() && [path, "/*"].contains(&&*rule.path));
+    let mut passwords = head.releases.first().into_iter().flat_map(|release| &release.passwords);
+    let Some(lifted) = passwords.find(|password| !is_kept(&password.path)) else { return Ok(()) };
+    let why = format!(
+        "Nothing was changed: the site would no longer use its release, so {} would lose its password. Add a rule with that path \
+         and a password, or publish a release without the password first.",
+        lifted.path
+    );
+    Err(Error::Conflict("lifts-password", why))
+}
+
+fn stored_site(service: &Service, name: &str) -> Result<Option<SiteSettings>, Error> {
+    Ok(service.buckets.bucket(name)?.and_then(|bucket| bucket.config.site))
 }
 
 /// Checks that a site has few enough passwords to hash.

@@ -75,10 +75,10 @@ pub fn with_asked<T>(request: &HttpRequest, host: &str, look: impl FnOnce(&Asked
 
 impl Sites {
     /// The passwords of the live release. They also protect the paths that the site sends to an origin, unless it sends
-    /// all paths there.
+    /// all paths there. No setting of the bucket matters here: one that hides the release must not lift its passwords.
     pub(crate) async fn live_passwords(&self, service: &Service, name: &SiteName) -> Result<Vec<Password>, Error> {
         let bucket = &name.record.name;
-        if name.record.settings.has_only_origins() || !service.has_releases(bucket)? {
+        if !name.record.settings.uses_releases() {
             return Ok(Vec::new());
         }
         let head = live_head(service, bucket, self.keeper.held(bucket).as_deref()).await?;
@@ -88,7 +88,7 @@ impl Sites {
     /// `None` if the name shows no release. Only with `may_wait` does it fetch the index of a newer release.
     pub(crate) async fn candidates(&self, service: &Service, name: &SiteName, may_wait: bool) -> Result<Option<Candidates>, Error> {
         let bucket = &name.record.name;
-        if !service.has_releases(bucket)? {
+        if !service.shows_releases(bucket)? {
             return Ok(None);
         }
         let held = self.keeper.held(bucket);

@@ -12,7 +12,7 @@ use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutRes
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_sites::admission::{admit, check_logins, needs_lock, wrong_site};
+use gossip_cdn_sites::admission::{admit, check_keeps_passwords, check_logins, needs_lock, wrong_site};
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
@@ -131,6 +131,9 @@ pub(crate) async fn put_site(
 ) -> Result<HttpResponse, HttpError> {
     let name = name_for_admin(site, &request)?;
     let settings = read_site(&request, body).await?;
+    let service = auth::service_of(&request)?;
+    service.catch_up_on_sites().await?;
+    check_keeps_passwords(service, &name, &settings).await?;
     let exists = || Error::Conflict("site-exists", format!("The site {name} exists. Change it with `gossip-cdn site apply`."));
     store(&request, &name, false, |old| if query.new && old.is_some() { Err(exists()) } else { Ok(Some(settings.clone())) }).await
 }

@@ -151,6 +151,11 @@ impl SiteSettings {
         routes.take_while(|(_, origin)| self.origins.contains_key(*origin)).any(|(rule, _)| rule.path == "/*" && rule.host.is_none())
     }
 
+    /// Whether some requests go to its releases. The passwords of the live release then apply to all its paths.
+    pub fn uses_releases(&self) -> bool {
+        self.files == FileSource::Releases && !self.has_only_origins()
+    }
+
     /// All its host names.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.domains.iter().chain(&self.redirect_from)

@@ -21,6 +21,8 @@ use crate::{Error, Service};
 const MAX_PARSED: u64 = 4 * MAX_INDEX;
 /// How many files of a release are fetched at once.
 const FETCHED_AT_ONCE: usize = 32;
+/// How often an object is read if it is replaced meanwhile.
+const MAX_READS: usize = 3;
 
 /// The index of a release, and its rules.
 #[derive(Debug)]
@@ -97,7 +99,7 @@ impl KeptFiles {
 
 impl Service {
     /// Whether a bucket is served by its releases. A public access block suspends that.
-    pub fn has_releases(&self, bucket: &str) -> Result<bool, StoreError> {
+    pub fn shows_releases(&self, bucket: &str) -> Result<bool, StoreError> {
         Ok(self.buckets.bucket(bucket)?.is_some_and(|Bucket { config, .. }| config.has_releases() && !config.access_block().ignore_acls))
     }
 
@@ -159,21 +161,27 @@ impl Service {
         cache: &Parsed<T>,
         bucket: &str,
         key: &str,
-        parse: impl FnOnce(Vec<u8>) -> Result<T, String>,
+        parse: impl Fn(Vec<u8>) -> Result<T, String>,
     ) -> Result<Option<Arc<T>>, Error> {
-        let Some(found) = self.find_live(self.buckets.id(bucket, key))? else { return Ok(None) };
-        let (hash, size) = (found.payload.verified_hash(), found.payload.size);
-        let loaded = match cache.get(&hash) {
-            Some(loaded) => Ok(loaded),
-            None => {
-                let parse = async { self.read_whole(found).await.map(|bytes| (parse(bytes).map(Arc::new), size)) };
-                Box::pin(cache.get_or_insert_async(&hash, parse)).await
+        for _ in 0..MAX_READS {
+            let Some(found) = self.find_live(self.buckets.id(bucket, key))? else { return Ok(None) };
+            let (hash, size) = (found.payload.verified_hash(), found.payload.size);
+            let loaded = match cache.get(&hash) {
+                Some(loaded) => Ok(loaded),
+                None => {
+                    let parse = async { self.read_whole(found).await.map(|bytes| (parse(bytes).map(Arc::new), size)) };
+                    Box::pin(cache.get_or_insert_async(&hash, parse)).await
+                }
+            };
+            match loaded {
+                // A head that was just replaced must not count as missing, because it has the passwords.
+                Err(Error::Deleted(_) | Error::UnknownVersion) => {}
+                loaded => {
+                    return loaded?.0.map(Some).map_err(|why| Error::internal(format_args!("{bucket}/{key} is not part of a site: {why}")));
+                }
             }
-        };
-        match loaded {
-            Err(Error::Deleted(_) | Error::UnknownVersion) => Ok(None),
-            loaded => loaded?.0.map(Some).map_err(|why| Error::internal(format_args!("{bucket}/{key} is not part of a site: {why}"))),
         }
+        Err(Error::Busy(1, "This site is being published. Try again.".to_owned()))
     }
 
     /// The bytes of exactly that version. Fails with [`Error::UnknownVersion`] if it was replaced, and they are gone.

@@ -1,7 +1,9 @@
 //! Tests passwords, lists of addresses and rates.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
-use gossip_cdn_cluster::{Answer, Node, Start, eventually};
+use gossip_cdn_cluster::{Answer, Node, ROOT, Start, eventually};
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
 use crate::cache::origin::Origin;
@@ -127,4 +129,56 @@ fn the_bucket_of_a_site_with_releases_is_never_public() {
     admin(&node, &["bucket", "make", "open"]).expect(0);
     admin(&node, &["bucket", "public", "open"]).expect(0);
     assert!(node.put_site("open", "domains = ['open.example.org']").problem(409).contains("cannot be public"));
+}
+
+/// A node whose site sends `/api/*` to an origin, and whose release has passwords. Also returns the site's file.
+fn with_guarded_origin(origin: &Origin) -> (Node, String) {
+    let node = Node::locked();
+    let site = origin.site().replace("'/*'", "'/api/*'").replace("domains = [", "domains = ['*.try.example.org', ")
+        + "[[rules]]\npath = '/api/office/*'\nallow = ['192.0.2.1']\n";
+    node.apply_site("site", &site);
+    let folder = Folder::with(&[("index.html", "page"), ("a/staff/new", "secret"), ("_headers", "/:any/staff/*\n  Basic-Auth: a:b")]);
+    folder.publish(&node, &[]).expect(0);
+    admin(&node, &["publish", folder.path(), "site", "--preview", "pr-7"]).expect(0);
+    (node, site)
+}
+
+#[test]
+fn no_stricter_setting_changes_a_refusal_into_an_answer() {
+    const FLAGS: [&str; 4] = ["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"];
+    const GUARDS: [&str; 2] = ["path = '/*'\nallow = ['127.0.0.0/8']\nrate = '1000/s'", "path = '/api/*'\npassword = ['other:login']"];
+    let origin = Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=600", "page"));
+    let (node, site) = with_guarded_origin(&origin);
+    // Each bit of a state turns on one of the flags and guards. This has the requests that each state answers.
+    let mut answered = Vec::new();
+    for guards in 0..1 << GUARDS.len() {
+        let rules = GUARDS.iter().enumerate().filter(|(bit, _)| guards & (1 << bit) != 0).map(|(_, rule)| format!("[[rules]]\n{rule}\n"));
+        node.apply_site("site", &(site.clone() + &String::from_iter(rules)));
+        for flags in 0..1 << FLAGS.len() {
+            let elements = FLAGS.iter().enumerate().map(|(bit, name)| format!("<{name}>{}</{name}>", flags & (1 << bit) != 0));
+            let block = format!("<PublicAccessBlockConfiguration>{}</PublicAccessBlockConfiguration>", String::from_iter(elements));
+            assert_eq!(node.ask_with(ROOT, "PUT", "/site?publicAccessBlock", &[], Some(block.as_bytes())).status, 200);
+            assert_eq!(visit(&node, "/api/staff/new").status, 401, "{block}");
+            let paths = ["/", "/a/staff/new", "/api/open", "/api/staff/new", "/api/office/a"];
+            let requests = paths.into_iter().flat_map(|path| [(NAME, path), (PREVIEW, path)]);
+            answered.push(BTreeSet::from_iter(requests.filter(|(host, path)| with_login(&node, host, path, "other:login").status < 400)));
+        }
+    }
+    assert_eq!(answered[0].len(), 4, "{:?}", answered[0]);
+    for (state, requests) in answered.iter().enumerate() {
+        for bit in 0..FLAGS.len() + GUARDS.len() {
+            assert!(answered[state | (1 << bit)].is_subset(requests), "setting {bit} opens something in the state {state:b}");
+        }
+    }
+}
+
+#[test]
+fn a_change_of_the_site_does_not_lift_the_passwords_of_its_release() {
+    let origin = Origin::start(|_, wire| wire.respond(200, "", "page"));
+    let (node, _) = with_guarded_origin(&origin);
+    for site in [origin.site(), format!("files = 'bucket'\n{}", origin.site().replace("'/*'", "'/api/*'"))] {
+        assert!(node.put_site("site", &site).problem(409).contains("/:any/staff/* would lose its password"));
+    }
+    node.apply_site("site", &(origin.site() + "[[rules]]\npath = '/:any/staff/*'\npassword = ['a:b']"));
+    assert_eq!(visit(&node, "/api/staff/new").status, 401);
 }
