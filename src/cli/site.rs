@@ -41,8 +41,8 @@ pub enum SiteCommand {
     /// Create or replace a site from a TOML file with its domains, origins and rules; a wrong file changes nothing
     #[command(after_help = "Example: gossip-cdn site apply blog blog.toml")]
     Apply(ApplyArgs),
-    /// Let the proxy rules in a site's releases lead to these servers
-    #[command(after_help = "Example: gossip-cdn site allow-proxy blog https://api.example.org")]
+    /// Let the proxy rules in a site's releases lead to these URLs, and to those below them
+    #[command(after_help = "Example: gossip-cdn site allow-proxy blog https://api.example.org/v1/")]
     AllowProxy(AllowProxyArgs),
     /// Say which rules match a URL, where its request goes, and why its response is or is not cached
     ///
@@ -138,9 +138,12 @@ pub struct AllowProxyArgs {
     /// The name of the site, which is also that of its bucket
     #[arg(value_name = "SITE", value_parser = name)]
     site: String,
-    /// The base URLs of the servers
+    /// The URL prefixes. One without a path allows the whole server
     #[arg(value_name = "URL", required = true)]
     urls: Vec<String>,
+    /// Allow them for previews instead, and so for everybody who can publish a preview
+    #[arg(long)]
+    previews: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -168,10 +171,11 @@ pub(crate) async fn run(screen: &Screen, command: SiteCommand) -> Outcome {
         SiteCommand::Ls(arguments) => list(screen, arguments).await,
         SiteCommand::Show(arguments) => show(screen, arguments).await,
         SiteCommand::Apply(arguments) => apply(screen, arguments).await,
-        SiteCommand::AllowProxy(AllowProxyArgs { site, urls, connection }) => {
-            let path = with_query(&path_of(&site), &[("proxy", Some(urls.join(",")))]);
+        SiteCommand::AllowProxy(AllowProxyArgs { site, urls, previews, connection }) => {
+            let path = with_query(&path_of(&site), &[(if previews { "preview_proxy" } else { "proxy" }, Some(urls.join(",")))]);
             let rollout = connection.admin().await?.change(Method::PATCH, &path).await?;
-            screen.note(&format!("the proxy rules of {site} may now lead to {}", counted(urls.len(), "more server")));
+            let series = if previews { "previews" } else { "releases" };
+            screen.note(&format!("the proxy rules in the {series} of {site} may now lead to everything at or below {}", urls.join(", ")));
             Ok(report_rollout(screen, &rollout))
         }
         SiteCommand::Explain(arguments) => explain(screen, arguments).await,

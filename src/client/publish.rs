@@ -11,7 +11,7 @@
 //! # }
 //! ```
 //!
-//! The site must exist, and have an origin for each of the build's [proxy targets](Build::proxy_targets).
+//! The site must exist, and allow each of the build's [proxy targets](Build::proxy_targets).
 
 mod build;
 mod cloudflare;

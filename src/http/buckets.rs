@@ -6,11 +6,13 @@ pub(crate) mod versions;
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
+use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, Consistency, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_schema::keys::{is_folder, path_of};
+use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
@@ -263,12 +265,22 @@ fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketRe
     shown(request, service, service.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?)
 }
 
+/// The URL prefixes to which the proxy rules of a series may lead.
+fn proxy_targets(site: Option<&SiteSettings>, series: Series) -> Vec<String> {
+    let mut targets = Vec::new();
+    for origin in site.iter().flat_map(|site| site.origins.values()) {
+        let server = origin.urls.first().map_or("", |url| url.trim_end_matches('/')).to_ascii_lowercase();
+        targets.extend(series.proxy_paths(origin).iter().map(|path| format!("{server}{path}")));
+    }
+    targets
+}
+
 fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<BucketResponse, Error> {
     // The usage reveals something about all objects, so a key that covers only a prefix does not get it.
     let (principal, rights) = (auth::principal(request), [Right::Read, Right::Create, Right::Admin]);
     let may_see_usage = rights.into_iter().any(|right| service.allows(&principal, right, Resource::Bucket(&bucket.name)));
     let may_publish = service.allows(&principal, Right::Create, Resource::PartOf(&bucket.name));
-    let origins = bucket.config.site.iter().filter(|_| may_publish).flat_map(|site| site.origins.values());
+    let site = bucket.config.site.as_ref().filter(|_| may_publish);
     Ok(BucketResponse {
         usage: may_see_usage.then(|| service.buckets.usage(&bucket)).transpose()?,
         url: base_url_of(request, &service.settings) + &path_of(&bucket.name, ""),
@@ -280,7 +292,8 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         compression: !bucket.config.is_uncompressed,
         site: bucket.config.has_releases(),
         site_names: service.sites.domains_of(&bucket.name),
-        site_origins: origins.filter_map(|origin| Some(origin.urls.first()?.trim_end_matches('/').to_owned())).collect(),
+        proxy_targets: proxy_targets(site, Series::Releases),
+        preview_proxy_targets: proxy_targets(site, Series::Previews),
         keep_versions: versions::kept(&bucket.config),
         max_retention: bucket.config.max_retention_days.map_or_else(|| "none".to_owned(), |days| format!("{days}d")),
         public_prefixes: bucket.config.public_prefixes().into_iter().filter(|prefix| !prefix.is_empty()).collect(),

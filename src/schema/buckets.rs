@@ -55,10 +55,13 @@ pub struct BucketResponse {
     pub site: bool,
     /// The host names under which this node serves the bucket.
     pub site_names: Vec<String>,
-    /// The base URLs to which the proxy rules of its releases may lead. Empty unless the client may write to the
+    /// The URL prefixes to which the proxy rules of its releases may lead. Empty unless the client may write to the
     /// bucket.
     #[serde(default)]
-    pub site_origins: Vec<String>,
+    pub proxy_targets: Vec<String>,
+    /// The URL prefixes to which the proxy rules of its previews may lead, for the same clients.
+    #[serde(default)]
+    pub preview_proxy_targets: Vec<String>,
     /// What the bucket holds, and its quota. Null unless the client has a right on the whole bucket.
     pub usage: Option<BucketUsageResponse>,
 }

@@ -11,6 +11,7 @@
 
 pub mod admin;
 pub mod dns;
+pub mod forwarding;
 pub mod headers;
 pub mod misses;
 pub mod paths;
@@ -21,14 +22,14 @@ pub mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_model::bucket::site::RELEASE_PREFIX;
+use gossip_cdn_model::bucket::site::{OriginSettings, RELEASE_PREFIX};
 use gossip_cdn_model::{ContentHash, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use self::headers::HeaderRules;
 use self::paths::{Glob, Spellings, is_static};
-pub use self::pattern::Asked;
+pub use self::pattern::{Asked, split_url};
 use self::redirects::Redirects;
 
 /// The names of the files with a site's rules.
@@ -154,6 +155,14 @@ impl Series {
         match self {
             Self::Releases => RELEASE_PREFIX,
             Self::Previews => "-/previews/",
+        }
+    }
+
+    /// The prefixes of the paths at an origin to which its proxy rules may lead.
+    pub fn proxy_paths(self, origin: &OriginSettings) -> &[String] {
+        match self {
+            Self::Releases => &origin.proxy_paths,
+            Self::Previews => &origin.preview_proxy_paths,
         }
     }
 

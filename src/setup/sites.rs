@@ -16,9 +16,11 @@ pub(crate) fn without_secrets(site: &SiteSettings) -> SiteSettings {
         for login in rule.password.iter_mut().flatten() {
             *login = format!("{}:{HIDDEN}", login.split(':').next().unwrap_or_default());
         }
-        for value in rule.request_headers.values_mut().filter(|value| !value.is_empty()) {
-            HIDDEN.clone_into(value);
-        }
+    }
+    let of_rules = site.rules.iter_mut().flat_map(|rule| rule.request_headers.values_mut());
+    let of_origins = site.origins.values_mut().flat_map(|origin| origin.request_headers.values_mut());
+    for value in of_rules.chain(of_origins).filter(|value| !value.is_empty()) {
+        HIDDEN.clone_into(value);
     }
     site
 }
@@ -38,7 +40,14 @@ pub(crate) async fn prepare(service: &Service, hosts: &ApiHosts, sites: &mut BTr
 async fn stored_form(service: &Service, hosts: &ApiHosts, name: &str, mut site: SiteSettings) -> Result<SiteSettings, Error> {
     check_logins(&site)?;
     service.check_no_upload_link(name).await?;
-    let mut old_rules = service.buckets.bucket(name)?.and_then(|bucket| bucket.config.site).unwrap_or_default().rules;
+    let old_site = service.buckets.bucket(name)?.and_then(|bucket| bucket.config.site).unwrap_or_default();
+    for (origin, settings) in &mut site.origins {
+        let unknown = || wrong_site(format_args!("the origin {origin} has no secret yet that {HIDDEN} could stand for"));
+        for (header, value) in settings.request_headers.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+            value.clone_from(old_site.origins.get(origin).and_then(|old| old.request_headers.get(header)).ok_or_else(unknown)?);
+        }
+    }
+    let mut old_rules = old_site.rules;
     let hashing = tokio::task::spawn_blocking(move || {
         for rule in &mut site.rules {
             let same = old_rules.iter().position(|old| old.path == rule.path && old.host == rule.host);

@@ -101,10 +101,16 @@ impl Sites {
             Route::Redirect(location, status) => format!("a redirect of the release to {location}, with the status {status}"),
             Route::NotFound => "nothing: the release has no such file, so the status is 404".to_owned(),
             Route::Proxy(proxy) => {
-                if let Some(origin) = explanation.site.origin_at(&proxy.server, explanation.name) {
-                    explanation.add_origin(origin, decision.terms_for(&proxy), decision.sharing).await;
+                let Explanation { site, name, .. } = *explanation;
+                let url = format!("{}{}", proxy.server, proxy.path);
+                match site.origin_for(&proxy, name).zip(Spellings::of_request(proxy.bare_path())) {
+                    Some((origin, target)) => {
+                        let terms = site.rules.terms_for(name, decision, &proxy, &origin.config.name, &target);
+                        explanation.add_origin(origin, terms, decision.sharing).await;
+                        format!("{url}, by a proxy rule of the release")
+                    }
+                    None => format!("nothing: a proxy rule of the release leads to {url}, which the site does not allow"),
                 }
-                format!("{}{}, by a proxy rule of the release", proxy.server, proxy.path)
             }
         };
         Ok(())

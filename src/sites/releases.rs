@@ -206,7 +206,7 @@ impl<F: Files> Visit<'_, F> {
         }
     }
 
-    /// Only an origin of the site can be the target, so that a publisher's key cannot make nodes call inward.
+    /// Only a URL that an admin has allowed can be the target, so that a publisher's key cannot make nodes call inward.
     async fn proxy(
         &self,
         site: &Site,
@@ -218,12 +218,15 @@ impl<F: Files> Visit<'_, F> {
     ) -> Result<HttpResponse, Problem> {
         self.request.extensions_mut().insert(ForOrigin);
         checks.pass(routed.path, routed.passwords).await?;
-        let target = Spellings::of_request(proxy.path.split('?').next().unwrap_or_default()).ok_or_else(unclear_path)?;
+        let target = Spellings::of_request(proxy.bare_path()).ok_or_else(unclear_path)?;
         checks.pass(&target, routed.passwords).await?;
         let site_name = &self.name.record.name;
-        let not_allowed = || Problem::internal(format_args!("run `gossip-cdn site allow-proxy {site_name} {}` first", proxy.server));
-        let origin = site.origin_at(&proxy.server, self.name).ok_or_else(not_allowed)?;
-        self.ask(origin, decision.terms_for(proxy), decision.sharing, checks, body).await
+        let not_allowed = || {
+            Problem::internal(format_args!("{site_name} does not allow this path at {}; see `gossip-cdn site allow-proxy`", proxy.server))
+        };
+        let origin = site.origin_for(proxy, self.name).ok_or_else(not_allowed)?;
+        let terms = site.rules.terms_for(self.name, decision, proxy, &origin.config.name, &target);
+        self.ask(origin, terms, decision.sharing, checks, body).await
     }
 
     fn with_headers(&self, mut answer: HttpResponse, routed: &Routed<'_>) -> HttpResponse {

@@ -2,12 +2,15 @@
 //!
 //! 1. All rules that match apply. A later one overrides single settings of an earlier one.
 //! 2. Lists of addresses, passwords and rates add up instead, and match every spelling of a path ([`crate::guards`]).
+//! 3. A request header may be a secret. So its value goes only to the origin to which these rules send the path, and only
+//!    if its own rule names no other one. A release cannot direct it to another server or path.
 
 use std::collections::BTreeMap;
 
 use gossip_cdn_cache::{Sharing, Terms};
 use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
 use gossip_cdn_schema::site::Asked;
+use gossip_cdn_schema::site::forwarding::as_gateways_read;
 use gossip_cdn_schema::site::headers::{check_request_header, check_response_header};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
 use gossip_cdn_schema::site::redirects::{Proxy, Redirects, Route};
@@ -70,7 +73,7 @@ impl Rules {
 
     pub(crate) fn decide(&self, name: &SiteName, path: &Spellings, asked: &Asked<'_>) -> Decision<'_> {
         let mut decision = Decision::default();
-        let mut request_headers = BTreeMap::new();
+        let mut with_headers = Vec::new();
         for rule in self.matching(name, path) {
             let settings = &rule.settings;
             if let Some(origin) = &settings.origin {
@@ -87,20 +90,50 @@ impl Rules {
             sharing.bypass = settings.bypass.unwrap_or(sharing.bypass);
             sharing.private_cookies = settings.private_cookies.as_deref().or(sharing.private_cookies);
             sharing.ignore_query = settings.ignore_query.as_deref().unwrap_or(sharing.ignore_query);
-            request_headers.extend(settings.request_headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone())));
+            if !settings.request_headers.is_empty() {
+                with_headers.push(settings);
+            }
             decision.response_headers.extend(settings.response_headers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         }
-        decision.terms.headers.extend(request_headers);
+        decision.terms.headers.extend(request_headers(&name.record.settings, decision.origin, &with_headers));
         decision
+    }
+
+    /// The terms of a request that a proxy rule of a release passes on to the path `target` at `origin`. `public` is the
+    /// decision for the path that the visitor has asked for.
+    pub(crate) fn terms_for(&self, name: &SiteName, public: &Decision<'_>, proxy: &Proxy, origin: &str, target: &Spellings) -> Terms {
+        let direct = self.decide(name, target, &Asked::default());
+        // Neither the visitor nor the release may supply a header that the site sets for one of the two paths.
+        let reserved = public.terms.headers.iter().chain(&direct.terms.headers);
+        let mut headers = BTreeMap::from_iter(reserved.map(|(header, _)| (header.clone(), String::new())));
+        if direct.origin == Some(origin) && direct.redirect.is_none() {
+            // A visitor who asks for the target itself causes the same headers.
+            headers.extend(direct.terms.headers);
+        } else {
+            headers.extend(request_headers(&name.record.settings, Some(origin), &[]));
+        }
+        let is_free = |header: &str| headers.keys().all(|set| as_gateways_read(set) != as_gateways_read(header));
+        let of_release = Vec::from_iter(proxy.headers.iter().filter(|(header, _)| is_free(header)).cloned());
+        headers.extend(of_release);
+        Terms { headers: Vec::from_iter(headers), target: Some(proxy.path.clone()), ..public.terms }
     }
 }
 
-impl Decision<'_> {
-    /// The terms of a request that a proxy rule of a release passes on. The site's own headers win.
-    pub(crate) fn terms_for(&self, proxy: &Proxy) -> Terms {
-        let headers = BTreeMap::from_iter(proxy.headers.iter().chain(&self.terms.headers).cloned());
-        Terms { headers: Vec::from_iter(headers), target: Some(proxy.path.clone()), ..self.terms }
+/// The headers of an origin, overridden by those of the matching `rules`. A header that is meant for another origin is
+/// removed instead, so that a visitor cannot supply it.
+fn request_headers(site: &SiteSettings, origin: Option<&str>, rules: &[&SiteRule]) -> BTreeMap<String, String> {
+    let own = origin.and_then(|origin| site.origins.get(origin)).into_iter().flat_map(|origin| &origin.request_headers);
+    let mut headers = BTreeMap::from_iter(own.map(|(name, value)| (name.to_ascii_lowercase(), value.clone())));
+    for rule in rules {
+        let applies = rule.origin.as_deref().is_none_or(|named| named == FILES || Some(named) == origin);
+        for (name, value) in &rule.request_headers {
+            let set = headers.entry(name.to_ascii_lowercase()).or_default();
+            if applies {
+                set.clone_from(value);
+            }
+        }
     }
+    headers
 }
 
 impl Rule {
@@ -116,6 +149,11 @@ impl Rule {
         }
         for (name, value) in &settings.request_headers {
             check_request_header(name, value).map_err(|why| SiteError::new("request_headers", why))?;
+        }
+        let has_route = || site.rules.iter().any(|rule| rule.origin.as_ref().is_some_and(|origin| origin != FILES));
+        if settings.request_headers.values().any(|value| !value.is_empty()) && !has_route() {
+            let why = "no rule names an origin, so no server would get these; for a proxy rule, put them into [origins.NAME]";
+            return Err(SiteError::new("request_headers", why));
         }
         for (name, value) in &settings.response_headers {
             check_response_header(name, value).map_err(|why| SiteError::new("response_headers", why))?;

@@ -10,8 +10,10 @@ use actix_web::http::header::HeaderName;
 use gossip_cdn_cache::{Cache, Origin, OriginConfig, authorities_in, without_parameters};
 use gossip_cdn_protocol::model::bucket::site::{FileSource, OriginSettings, Preset, SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_schema::site::Asked;
+use gossip_cdn_schema::site::headers::check_request_header;
 use gossip_cdn_schema::site::paths::Spellings;
+use gossip_cdn_schema::site::redirects::{Proxy, is_within};
+use gossip_cdn_schema::site::{Asked, Series};
 use gossip_cdn_schema::time::Span;
 use gossip_cdn_service::sites::{SiteName, SiteRecord};
 
@@ -80,11 +82,18 @@ impl Site {
         Ok(Self { rules, origins })
     }
 
-    /// The origin that a proxy rule with this base URL leads to. One that is meant for another name would lack that
-    /// name's guards.
-    pub(crate) fn origin_at(&self, server: &str, name: &SiteName) -> Option<&Arc<Origin>> {
-        let mut allowed = self.origins.values().filter(|origin| !self.rules.reserve_for_other_names(&origin.config.name, name));
-        allowed.find(|origin| origin.config.urls.first().is_some_and(|url| url.eq_ignore_ascii_case(server)))
+    /// The origin that a proxy rule leads to, if an admin has allowed its target for the releases or the previews that
+    /// `name` shows. The caller refuses a target with a `..` segment.
+    pub(crate) fn origin_for(&self, proxy: &Proxy, name: &SiteName) -> Option<&Arc<Origin>> {
+        let series = Series::of(name.preview.as_deref());
+        let allows_path = |given: &OriginSettings| series.proxy_paths(given).iter().any(|prefix| is_within(proxy.bare_path(), prefix));
+        self.origins.values().find(|origin| {
+            let config = &origin.config;
+            // An origin that is meant for another name would lack that name's guards.
+            !self.rules.reserve_for_other_names(&config.name, name)
+                && config.urls.first().is_some_and(|url| url.eq_ignore_ascii_case(&proxy.server))
+                && name.record.settings.origins.get(&config.name).is_some_and(allows_path)
+        })
     }
 
     /// A path with its query, as the cache stores it.
@@ -169,6 +178,14 @@ fn origin_config(given: &OriginSettings, site: &SiteSettings) -> Result<OriginCo
     }
     if given.ca.as_deref().is_some_and(|pem| authorities_in(pem).is_none() || pem.contains("PRIVATE KEY")) {
         return Err(SiteError::new("ca", "expected the text of certificates in PEM, without a key, and not the name of a file"));
+    }
+    for (name, value) in &given.request_headers {
+        check_request_header(name, value).map_err(|why| SiteError::new("request_headers", why))?;
+    }
+    for (setting, paths) in [("proxy_paths", &given.proxy_paths), ("preview_proxy_paths", &given.preview_proxy_paths)] {
+        if paths.iter().any(|path| path.contains(['?', '#', '*', ':']) || Spellings::of_request(path).is_none()) {
+            return Err(SiteError::new(setting, "expected the beginning of a path, such as /api/, without a *, a placeholder or a query"));
+        }
     }
     let timeout = duration("timeout", given.timeout.as_deref())?.unwrap_or(TIMEOUT);
     if timeout.is_zero() {

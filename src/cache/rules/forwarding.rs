@@ -1,9 +1,10 @@
 //! What the cache removes from a message and adds to it, and which requests it does not forward.
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
+pub(crate) use gossip_cdn_schema::site::forwarding::as_gateways_read;
+use gossip_cdn_schema::site::forwarding::{Override, is_from_proxy};
 
 use super::fields::{items, joined};
 
@@ -26,43 +27,6 @@ const HOP_BY_HOP: [&str; 13] = [
     "trailer",
     "transfer-encoding",
     "upgrade",
-];
-/// The headers in which a proxy describes the client or its connection. An origin believes them, so a client cannot
-/// send them. The same holds for all of `X-Forwarded-*`, and for the names with one of the [`CLIENT_ADDRESS_ENDINGS`].
-const FROM_PROXY: &[&str] = &[
-    "cf-connecting-ipv6",
-    "cf-pseudo-ipv4",
-    "cf-visitor",
-    "cloudfront-forwarded-proto",
-    "cloudfront-viewer-address",
-    "forwarded",
-    "front-end-https",
-    "x-appengine-user-ip",
-    "x-azure-socketip",
-    "x-envoy-external-address",
-    "x-forwarded",
-    "x-original-for",
-    "x-originating-ip",
-    "x-proxyuser-ip",
-    "x-scheme",
-    "x-url-scheme",
-];
-/// Each CDN has its own name for the client's address, such as `True-Client-IP` or `CF-Connecting-IP`.
-const CLIENT_ADDRESS_ENDINGS: &[&str] =
-    &["client-ip", "clientip", "connecting-ip", "connection-ip", "forwarded-for", "real-ip", "remote-addr", "remote-ip", "true-ip"];
-/// The headers with which a client could make the origin answer for another host, path or method than those in the key.
-const OVERRIDES: &[&str] = &[
-    "x-host",
-    "x-http-host-override",
-    "x-http-method",
-    "x-http-method-override",
-    "x-method-override",
-    "x-original-host",
-    "x-original-method",
-    "x-original-proto",
-    "x-original-uri",
-    "x-original-url",
-    "x-rewrite-url",
 ];
 /// The authentication schemes that are known to apply to one request only.
 const STATELESS_SCHEMES: &[&str] = &["aws4-hmac-sha256", "basic", "bearer", "digest", "token"];
@@ -96,7 +60,7 @@ pub(crate) fn stated_length(headers: &HeaderMap) -> Option<u64> {
 /// The headers of a client's request as they go to the origin, without `Host`.
 pub(crate) fn for_origin(request: &HeaderMap, &Forwarded { name, host, client, is_https }: &Forwarded<'_>) -> HeaderMap {
     let mut headers = end_to_end(request);
-    headers.retain(|name, _| !is_from_proxy(&as_gateways_read(name.as_str())));
+    headers.retain(|name, _| !is_from_proxy(name.as_str()));
     if let Ok(host) = HeaderValue::try_from(host) {
         headers.insert(header::X_FORWARDED_HOST, host);
     }
@@ -117,19 +81,9 @@ pub(crate) fn for_origin(request: &HeaderMap, &Forwarded { name, host, client, i
     headers
 }
 
-fn is_from_proxy(name: &str) -> bool {
-    FROM_PROXY.contains(&name) || name.starts_with("x-forwarded-") || CLIENT_ADDRESS_ENDINGS.iter().any(|ending| name.ends_with(ending))
-}
-
 /// Removes the headers that would poison the cache from a request whose response may be stored.
 pub(crate) fn remove_overrides(request: &mut HeaderMap) {
-    request.retain(|name, _| !OVERRIDES.contains(&&*as_gateways_read(name.as_str())));
-}
-
-/// Gateways such as CGI do not distinguish a hyphen from an underscore, and some not from other punctuation either.
-pub(crate) fn as_gateways_read(name: &str) -> Cow<'_, str> {
-    let is_like_hyphen = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
-    if name.contains(is_like_hyphen) { name.replace(is_like_hyphen, "-").into() } else { name.into() }
+    request.retain(|name, _| Override::of(name.as_str()).is_none());
 }
 
 /// Whether a request may log in its whole connection, as NTLM and Negotiate do. An unknown scheme is assumed to.

@@ -10,6 +10,7 @@ use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::admin::RolloutResponse;
 use gossip_cdn_schema::site::admin::SitesResponse;
+use gossip_cdn_schema::site::redirects::is_within;
 use gossip_cdn_schema::site::{Release, Series, is_preview_name};
 use gossip_cdn_schema::time::rfc3339;
 use serde_json::json;
@@ -113,7 +114,7 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     if let Some(preview) = preview {
         check_preview_names(&client, &bucket, &domain, preview).await?;
     }
-    check_proxy_targets(&build, &bucket)?;
+    check_proxy_targets(&build, &bucket, preview.is_some())?;
     // The site is checked first and changed last, so a failure shows visitors nothing new.
     let changes_site = !bucket.site || changes_names;
     if changes_site && !changes_names {
@@ -160,17 +161,19 @@ fn note_names(screen: &Screen, links: &[String], is_preview: bool) {
 }
 
 /// Fails unless an admin has named the targets of all proxy rules.
-fn check_proxy_targets(build: &Build, bucket: &BucketResponse) -> Result<(), CommandError> {
-    let is_allowed = |target: &&str| bucket.site_origins.iter().any(|url| url.eq_ignore_ascii_case(target));
+fn check_proxy_targets(build: &Build, bucket: &BucketResponse, is_preview: bool) -> Result<(), CommandError> {
+    let allowed = if is_preview { &bucket.preview_proxy_targets } else { &bucket.proxy_targets };
+    let is_allowed = |target: &&str| allowed.iter().any(|prefix| is_within(target, prefix));
     let missing = Vec::from_iter(build.proxy_targets.iter().map(String::as_str).filter(|target| !is_allowed(target)));
     if missing.is_empty() {
         return Ok(());
     }
     Err(CommandError::Conflict(printable(&format!(
-        "nothing was published, because proxy rules lead to servers that the site does not have; if the nodes may call them, an admin \
-         has to run: gossip-cdn site allow-proxy {} {}",
+        "nothing was published, because proxy rules lead to URLs that the site does not allow; if visitors may reach them, an admin \
+         has to run: gossip-cdn site allow-proxy {} {}{}",
         bucket.name,
-        missing.join(" ")
+        missing.join(" "),
+        if is_preview { " --previews" } else { "" }
     ))))
 }
 

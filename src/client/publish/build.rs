@@ -40,7 +40,7 @@ pub struct Build {
     /// The texts of the rule files, without passwords, and with the rules of `netlify.toml` at their ends.
     pub(super) rules: [String; 2],
     pub(super) passwords: Vec<Password>,
-    /// The base URLs of the servers to which its proxy rules lead.
+    /// The URL prefixes to which its proxy rules lead.
     pub proxy_targets: BTreeSet<String>,
     /// The host names to which some of its rules are limited.
     pub hosts: BTreeSet<String>,
@@ -91,7 +91,7 @@ impl Build {
             )));
         }
         let Rules { redirects, headers } = Rules::parse(&build.rules).map_err(Error::Failed)?;
-        build.proxy_targets.extend(redirects.servers().map(str::to_ascii_lowercase));
+        build.proxy_targets.extend(redirects.proxy_targets());
         build.hosts.extend(redirects.hosts().chain(headers.hosts()).map(str::to_owned));
         if build.files.is_empty() {
             return Err(Error::Failed(format!("{} has no files, so nothing was published", root.display())));

@@ -9,6 +9,7 @@ use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse};
+use gossip_cdn_schema::site::{Series, split_url};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
@@ -47,8 +48,10 @@ pub(crate) struct SiteChange {
     domain: Option<String>,
     /// Host names to remove.
     remove_domain: Option<String>,
-    /// The base URLs of servers to which proxy rules may lead from now on, separated by commas.
+    /// The URL prefixes to which the proxy rules of releases may lead from now on, separated by commas.
     proxy: Option<String>,
+    /// The URL prefixes to which the proxy rules of previews may lead from now on, separated by commas.
+    preview_proxy: Option<String>,
     /// Only check the values, and change nothing.
     #[serde(default)]
     dry_run: bool,
@@ -220,17 +223,36 @@ impl SiteChange {
                 site.domains.push(name);
             }
         }
-        for url in list(&self.proxy).iter().map(|url| url.trim_end_matches('/')) {
-            if site.origins.values().all(|origin| origin.urls.first().is_none_or(|first| first.trim_end_matches('/') != url)) {
-                let mut name = url.rsplit("//").next().unwrap_or_default().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-                while site.origins.contains_key(&name) {
-                    name.push('2');
-                }
-                site.origins.insert(name, OriginSettings { urls: vec![url.to_owned()], ..OriginSettings::default() });
+        for (series, urls) in [(Series::Releases, &self.proxy), (Series::Previews, &self.preview_proxy)] {
+            for url in urls.iter().flat_map(|urls| urls.split(',')) {
+                allow_proxy(&mut site, series, url)?;
             }
         }
         Ok(site)
     }
+}
+
+/// Lets the proxy rules of a series lead to a URL prefix. Adds an origin for its server if the site has none.
+fn allow_proxy(site: &mut SiteSettings, series: Series, url: &str) -> Result<(), Error> {
+    let (server, path) = split_url(url).ok_or_else(|| wrong_site("a target of proxy rules begins with https:// or http://"))?;
+    let server = server.to_ascii_lowercase();
+    let is_its =
+        |origin: &OriginSettings| origin.urls.first().is_some_and(|first| first.trim_end_matches('/').eq_ignore_ascii_case(&server));
+    let mut name = server.rsplit("//").next().unwrap_or_default().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    while site.origins.contains_key(&name) {
+        name.push('2');
+    }
+    let existing = site.origins.iter().find(|(_, origin)| is_its(origin)).map(|(name, _)| name.clone());
+    let origin = site.origins.entry(existing.unwrap_or(name)).or_insert(OriginSettings { urls: vec![server], ..OriginSettings::default() });
+    let paths = match series {
+        Series::Releases => &mut origin.proxy_paths,
+        Series::Previews => &mut origin.preview_proxy_paths,
+    };
+    let path = if path.is_empty() { "/" } else { path }.to_owned();
+    if !paths.contains(&path) {
+        paths.push(path);
+    }
+    Ok(())
 }
 
 fn name_for_admin(May(WholeBucket(name)): MayAdmin<WholeBucket>, request: &HttpRequest) -> Result<String, Error> {

@@ -81,6 +81,15 @@ pub struct OriginSettings {
     /// The zone whose nodes fetch for the others.
     #[serde(skip_serializing_if = "is_default")]
     pub shield: Option<String>,
+    /// The headers to set in all requests of visitors to it. An empty value removes one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub request_headers: BTreeMap<String, String>,
+    /// The prefixes of the paths to which the proxy rules of releases may lead.
+    #[serde(skip_serializing_if = "is_default")]
+    pub proxy_paths: Vec<String>,
+    /// The prefixes of the paths to which the proxy rules of previews may lead.
+    #[serde(skip_serializing_if = "is_default")]
+    pub preview_proxy_paths: Vec<String>,
 }
 
 /// What applies to the requests for some paths.

@@ -11,6 +11,7 @@
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
+use super::forwarding::{Override, as_gateways_read, is_from_proxy};
 use super::pattern::{Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, fill, split_url};
 use super::{MAX_RULES, Remark, rule_lines};
 use crate::keys::escaped;
@@ -185,9 +186,20 @@ pub fn check_response_header(name: &str, value: &str) -> Result<(), String> {
 /// Checks a header that a rule sets in requests to another server.
 pub fn check_request_header(name: &str, value: &str) -> Result<(), String> {
     check_header(name, value)?;
-    let is = |known: &&str| name.eq_ignore_ascii_case(known);
-    if ["host", "cdn-loop", "expect", "range"].iter().any(is) || name.to_ascii_lowercase().starts_with("if-") {
+    let lowercase = name.to_ascii_lowercase();
+    let read = &*as_gateways_read(&lowercase);
+    if ["host", "cdn-loop", "expect", "range"].contains(&read) || RESERVED.contains(&read) || read.starts_with("if-") {
         return Err(format!("only the node can set {name}; remove it"));
+    }
+    Ok(())
+}
+
+/// Checks a header that a proxy rule of a release sets. Its publisher may tell a server no more than a visitor may.
+pub(super) fn check_proxy_rule_header(name: &str, value: &str) -> Result<(), String> {
+    check_request_header(name, value)?;
+    let lowercase = name.to_ascii_lowercase();
+    if is_from_proxy(&lowercase) || Override::of(&lowercase).is_some() || lowercase.starts_with("proxy") {
+        return Err(format!("a server would trust {name}, so only an admin can set it, in the site file; remove it here"));
     }
     Ok(())
 }

@@ -83,7 +83,7 @@ impl<'a> SplitUrl<'a> {
 pub(super) type Captures<'a> = Vec<(&'a str, &'a str)>;
 
 /// The scheme with the host, and the rest, if the text is a URL of the web.
-pub(super) fn split_url(text: &str) -> Option<(&str, &str)> {
+pub fn split_url(text: &str) -> Option<(&str, &str)> {
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"))?;
     Some(text.split_at(text.len() - rest.len() + rest.find(['/', '?', '#']).unwrap_or(rest.len())))
 }

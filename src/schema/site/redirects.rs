@@ -53,6 +53,13 @@ pub struct Proxy {
     pub headers: Vec<(String, String)>,
 }
 
+impl Proxy {
+    /// The path without the query.
+    pub fn bare_path(&self) -> &str {
+        self.path.split_once('?').map_or(&self.path, |(path, _)| path)
+    }
+}
+
 impl Redirects {
     /// Leaves out the lines about which it adds an error to `remarks`.
     pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
@@ -73,9 +80,15 @@ impl Redirects {
         Self(rules)
     }
 
-    /// The base URLs of the servers that its proxy rules lead to.
-    pub fn servers(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(|rule| rule.action == Action::Proxy).filter_map(|rule| Some(split_url(&rule.to)?.0))
+    /// For each proxy rule, the longest URL prefix that has all its targets. The server is in lowercase.
+    pub fn proxy_targets(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter(|rule| rule.action == Action::Proxy).filter_map(|rule| {
+            let (server, rest) = split_url(&rule.to)?;
+            let path = rest.split(['?', '#']).next()?;
+            // A colon may begin a placeholder, and an allowed prefix cannot have the other two characters.
+            let fixed = String::from_iter(path.split_inclusive('/').skip(1).take_while(|segment| !segment.contains([':', '*', ','])));
+            Some(format!("{}/{fixed}", server.to_ascii_lowercase()))
+        })
     }
 
     /// The host names to which rules are limited.
@@ -117,6 +130,12 @@ impl Redirects {
         let mut matches = rules().filter_map(|rule| Some((rule, rule.target(&request)?)));
         matches.find(|(rule, _)| asked.is_https || rule.from.host().is_none() || rule.from.is_plain_only || !*has_plain_rule)
     }
+}
+
+/// Whether a path or a URL without a query begins with a prefix, by whole segments: `/api` has `/api/a` but not `/apis`.
+/// The comparison is byte by byte, because a server may read another spelling as another path.
+pub fn is_within(path: &str, prefix: &str) -> bool {
+    path.strip_prefix(prefix).is_some_and(|rest| prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The file that the target of a rewrite names.
@@ -274,7 +293,7 @@ mod tests {
         let headers = vec![("x-from".to_owned(), "a b".to_owned())];
         let proxy = Proxy { server: "https://api.test:8443".into(), path: "/v1/@a%2fb?c".into(), headers };
         assert_eq!(route(&rules, "/api/@a%2fb?c", ""), Route::Proxy(proxy));
-        assert!(parsed(&rules).servers().eq(["https://api.test:8443"]));
+        assert!(parsed(&rules).proxy_targets().eq(["https://api.test:8443/v1/"]));
     }
 
     #[test]

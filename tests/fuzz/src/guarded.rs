@@ -58,6 +58,8 @@ fn start_node(origin: &str) -> Node {
     let site = format!(
         "domains = ['www.example.org', '*.try.example.org']
         origins.app.urls = ['{origin}']
+        origins.app.proxy_paths = ['/app/']
+        origins.app.preview_proxy_paths = ['/app/']
         rules = [
             {{ path = '/app/*', origin = 'app' }},
             {{ path = '/app/admin/*', password = ['team:hunter2'] }},

@@ -1,8 +1,8 @@
 //! Tests sites that have both releases and origins.
 
-use gossip_cdn_cluster::{Node, send};
+use gossip_cdn_cluster::{Node, ROOT, send};
 
-use super::folder::{Folder, NAME, admin, visit};
+use super::folder::{Folder, NAME, admin, visit, visit_with};
 use crate::cache::origin::Origin;
 use crate::commands::cli::{at, run_with};
 
@@ -31,7 +31,7 @@ fn the_cors_rules_of_a_bucket_apply_to_its_files_and_not_to_its_origins() {
     let (origin, node) = (api(), Node::alone());
     let folder = Folder::with(&[("index.html", "page")]);
     folder.publish(&node, &[]).expect(0);
-    let site = origin.site().replace("'/*'", "'/api/*'");
+    let site = "origins.app.proxy_paths = ['/']\n".to_owned() + &origin.site().replace("'/*'", "'/api/*'");
     assert_eq!(node.put("/-/sites/site", site.as_bytes()).status, 200);
     folder.write("_redirects", &format!("/v1/* {}/:splat 200", origin.url));
     folder.publish(&node, &[]).expect(0);
@@ -73,7 +73,7 @@ fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
 #[test]
 fn the_rules_of_a_site_and_the_passwords_of_its_release_hold_on_every_way_to_an_origin() {
     let (origin, node) = (Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=60", "page")), Node::locked());
-    let site = origin.site().replace("'/*'", "'/api/*'");
+    let site = "origins.app.proxy_paths = ['/']\n".to_owned() + &origin.site().replace("'/*'", "'/api/*'");
     node.apply_site("site", &format!("{site}[[rules]]\npath = '/v1/me'\nbypass = true"));
     let redirects = format!("/v1/* {}/api/:splat 200", origin.url);
     Folder::with(&[("index.html", "page"), ("_redirects", &redirects), ("_headers", "/api/admin/*\n  Basic-Auth: a:b")])
@@ -85,4 +85,74 @@ fn the_rules_of_a_site_and_the_passwords_of_its_release_hold_on_every_way_to_an_
     let reserved = site.replace("domains = [", "domains = ['inner.example.org', ") + "host = 'inner.example.org'";
     node.apply_site("site", &reserved);
     assert_eq!(visit(&node, "/v1/a").status, 500);
+}
+
+#[test]
+fn a_proxy_rule_reaches_only_the_prefixes_that_are_allowed_for_its_releases_or_its_previews() {
+    let origin = api();
+    let node = Node::locked();
+    let site = origin.site().replace("'/*'", "'/api/*'").replace("domains = [", "domains = ['*.try.example.org', ");
+    node.apply_site("site", &site);
+    let rule = format!("/o/* {}/:splat 200", origin.url);
+    let folder = Folder::with(&[("index.html", "page"), ("_redirects", &rule)]);
+    let key = node.issue(&["read,write,delete:site/-/previews/"]);
+    let preview = || run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &["publish", folder.path(), "site", "--preview", "pr"]);
+    let allow = |path: &str, flags: &[&str]| {
+        admin(&node, &[&["site", "allow-proxy", "site", &format!("{}{path}", origin.url)], flags].concat()).expect(0)
+    };
+    folder.publish(&node, &[]).expect(4);
+    allow("", &[]);
+    folder.publish(&node, &[]).expect(0);
+    assert!(preview().expect(4).said.contains(&format!("allow-proxy site {}/ --previews", origin.url)));
+    allow("", &["--previews"]);
+    preview().expect(0);
+
+    // The node checks each request itself, because a publisher need not use the command.
+    node.apply_site("site", &site);
+    allow("/Live", &[]);
+    allow("/test/", &["--previews"]);
+    let paths = ["/Live?a", "/Live/a", "/test/a", "/Lively", "/live/a", "/api/a", "/internal/metrics", "/test/%2e%2e/a", "/Live/..;/a"];
+    for (host, allowed) in [(NAME, &paths[..2]), ("pr.try.example.org", &paths[2..3])] {
+        let is_answered = |path: &&str| send("POST", &node.url(&format!("/o{path}")), &[("host", host)], Some(b"x")).status == 200;
+        assert_eq!(Vec::from_iter(paths.into_iter().filter(is_answered)), allowed);
+    }
+    assert_eq!(origin.count(), 3);
+    for header in ["X-Forwarded-For=198.51.100.1", "X_Forwarded_For=", "True-Client-IP=a", "Forwarded=a", "X-Original-URL=/a"] {
+        folder.write("_redirects", &format!("{rule} Header.{header}"));
+        assert!(preview().expect(1).said.contains("only an admin can set it"), "{header}");
+    }
+}
+
+#[test]
+fn a_secret_header_goes_only_to_its_own_origin() {
+    const HEADERS: [&str; 4] = ["x-app", "x_app", "x-all", "x-other"];
+    let echo = || Origin::start(|seen, wire| wire.respond(200, "", HEADERS.map(|name| seen.header(name)).join(",")));
+    let [app, other] = [echo(), echo()];
+    let node = Node::locked();
+    let site = format!(
+        "domains = ['{NAME}']
+        origins.app = {{ urls = ['{}'], proxy_paths = ['/'] }}
+        origins.other = {{ urls = ['{}'], proxy_paths = ['/'], request_headers.X-Other = 'hunter2' }}
+        rules = [
+            {{ path = '/*', request_headers.X-All = 'all' }},
+            {{ path = '/api/*', origin = 'app', request_headers.X-App = 'app' }},
+            {{ path = '/api/other/*', origin = 'other' }},
+        ]",
+        app.url, other.url
+    );
+    node.apply_site("site", &site);
+    let redirects = format!("/a/* {}/:splat 200\n/o/* {}/:splat 200 Header.X_App=forged", app.url, other.url);
+    Folder::with(&[("index.html", "page"), ("_redirects", &redirects)]).publish(&node, &[]).expect(0);
+    let exported = node.read("/-/setup");
+    assert!(!exported.text().contains("hunter2"));
+    assert_eq!(node.ask_with(ROOT, "PUT", "/-/setup", &[("content-type", "application/json")], Some(&exported.body)).status, 200);
+    for (path, sent) in [
+        ("/api/a", "app,,all,"),
+        ("/api/other/a", ",,all,hunter2"),
+        ("/a/api/a", "app,,all,"),
+        ("/a/internal", ",,,"),
+        ("/o/api/a", ",,,hunter2"),
+    ] {
+        assert_eq!(visit_with(&node, path, &[("x-all", "forged")]).text(), sent, "{path}");
+    }
 }

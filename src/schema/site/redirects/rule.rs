@@ -5,7 +5,7 @@ use percent_encoding::{CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use super::request::ParsedRequest;
 use super::with_query;
 use crate::keys::escaped;
-use crate::site::headers::check_request_header;
+use crate::site::headers::check_proxy_rule_header;
 use crate::site::pattern::{Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, fill, split_url};
 
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
@@ -90,7 +90,7 @@ impl Rule {
         } else if name.eq_ignore_ascii_case("cookie") {
             self.cookies.extend(values);
         } else if let Some(header) = name.strip_prefix(HEADER).filter(|_| self.action == Action::Proxy) {
-            check_request_header(header, &decode(value))?;
+            check_proxy_rule_header(header, &decode(value))?;
             self.headers.push((header.to_ascii_lowercase(), decode(value)));
         } else {
             return Err(format!("{name} is no condition; use Language or Cookie, or remove the line"));
