@@ -14,6 +14,7 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_schema::site::forwarding::Override;
 use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::problem::Problem;
@@ -44,6 +45,8 @@ pub struct Destination<'a> {
     pub sharing: Sharing<'a>,
     /// Whether `Authorization` has a password of the site, which the origin must not get.
     pub has_site_password: bool,
+    /// Whether the site allows the path in a header such as `X-Original-URL`. Otherwise that header is removed.
+    pub keeps_path_override: bool,
 }
 
 /// Answers a visitor's request. Its path must have no segment that some server would read as `..`.
@@ -82,6 +85,12 @@ impl Destination<'_> {
     pub(crate) fn message(&self, method: Method, url: PublicUrl, headers: &HeaderMap, client: IpAddr) -> Message {
         let mut headers =
             forwarding::for_origin(headers, &Forwarded { name: &url.name, host: &url.host(), client, is_https: url.is_https });
+        headers.retain(|name, _| match Override::of(name.as_str()) {
+            // Another host name may have other guards.
+            Some(Override::Host) => false,
+            Some(Override::Path) => self.keeps_path_override,
+            Some(Override::Method | Override::Scheme) | None => true,
+        });
         if self.has_site_password {
             headers.remove(header::AUTHORIZATION);
         }

@@ -141,7 +141,8 @@ impl Explanation<'_> {
 
     async fn add_origin(&mut self, origin: &Arc<Origin>, terms: Terms, sharing: Sharing<'_>) {
         self.said.source = format!("the origin {} at {}", origin.config.name, origin.config.urls.join(", or else "));
-        let destination = Destination { origin, name: &self.name.host, terms, sharing, has_site_password: self.has_password };
+        let destination =
+            Destination { origin, name: &self.name.host, terms, sharing, has_site_password: self.has_password, keeps_path_override: false };
         self.said.caching = Box::pin(gossip_cdn_cache::explain(Data::clone(self.worker), destination, self.url, self.headers)).await;
     }
 }

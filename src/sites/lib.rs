@@ -12,6 +12,7 @@
 //! | `site`, `rules` | a checked site; which of its rules apply to a request, as a pure function |
 //! | `file` | a site as TOML, and errors with their lines |
 //! | `guards`, `passwords` | lists of addresses, passwords and rates |
+//! | `overrides` | the headers that name another path than the request |
 //! | `releases`, `keeper` | which release answers a request; keeping the live one whole on this node |
 //! | `responses`, `pacing` | the headers that rules set; the memory of a response over HTTP/2 |
 //! | [`admission`] | whether a node stores a site |
@@ -23,6 +24,7 @@ mod explain;
 mod file;
 mod guards;
 mod keeper;
+mod overrides;
 mod pacing;
 mod passwords;
 mod releases;

@@ -28,6 +28,7 @@ use tokio::time::timeout;
 use crate::Sites;
 use crate::guards::Checks;
 use crate::keeper::Held;
+use crate::overrides::PathOverrides;
 use crate::responses::{apply_file_rules, redirect};
 use crate::rules::Decision;
 use crate::site::Site;
@@ -219,14 +220,16 @@ impl<F: Files> Visit<'_, F> {
         self.request.extensions_mut().insert(ForOrigin);
         checks.pass(routed.path, routed.passwords).await?;
         let target = Spellings::of_request(proxy.bare_path()).ok_or_else(unclear_path)?;
-        checks.pass(&target, routed.passwords).await?;
+        for path in [&target].into_iter().chain(&PathOverrides::of(self.request).paths) {
+            checks.pass(path, routed.passwords).await?;
+        }
         let site_name = &self.name.record.name;
         let not_allowed = || {
             Problem::internal(format_args!("{site_name} does not allow this path at {}; see `gossip-cdn site allow-proxy`", proxy.server))
         };
         let origin = site.origin_for(proxy, self.name).ok_or_else(not_allowed)?;
         let terms = site.rules.terms_for(self.name, decision, proxy, &origin.config.name, &target);
-        self.ask(origin, terms, decision.sharing, checks, body).await
+        self.ask(self.destination(origin, terms, decision.sharing, checks), body).await
     }
 
     fn with_headers(&self, mut answer: HttpResponse, routed: &Routed<'_>) -> HttpResponse {

@@ -71,6 +71,11 @@ impl Rules {
         naming().next().is_some() && !naming().any(|rule| rule.is_for(name))
     }
 
+    /// Whether a rule with a redirect matches a path, which may keep its requests from the origin.
+    pub(crate) fn may_redirect(&self, name: &SiteName, path: &Spellings) -> bool {
+        self.matching(name, path).any(|rule| rule.redirect.is_some())
+    }
+
     pub(crate) fn decide(&self, name: &SiteName, path: &Spellings, asked: &Asked<'_>) -> Decision<'_> {
         let mut decision = Decision::default();
         let mut with_headers = Vec::new();
@@ -106,7 +111,7 @@ impl Rules {
         // Neither the visitor nor the release may supply a header that the site sets for one of the two paths.
         let reserved = public.terms.headers.iter().chain(&direct.terms.headers);
         let mut headers = BTreeMap::from_iter(reserved.map(|(header, _)| (header.clone(), String::new())));
-        if direct.origin == Some(origin) && direct.redirect.is_none() {
+        if direct.origin == Some(origin) && !self.may_redirect(name, target) {
             // A visitor who asks for the target itself causes the same headers.
             headers.extend(direct.terms.headers);
         } else {

@@ -22,6 +22,7 @@ use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 
 use crate::guards::Checks;
+use crate::overrides::PathOverrides;
 use crate::releases::with_asked;
 use crate::responses::{apply_site_rules, make_private, redirect};
 use crate::site::{Site, needs_locked_node};
@@ -104,9 +105,14 @@ impl<F: Files> Visit<'_, F> {
             }
             match decision.origin.and_then(|name| site.origins.get(name)) {
                 Some(origin) => {
-                    let passwords = self.sites.live_passwords(self.service, self.name).await;
-                    checks.pass(&path, &passwords.map_err(|error| self.files.problem(error))?).await?;
-                    self.ask(origin, decision.terms.clone(), decision.sharing, &checks, body).await
+                    let passwords = self.sites.live_passwords(self.service, self.name).await.map_err(|error| self.files.problem(error))?;
+                    let overrides = PathOverrides::of(self.request);
+                    for path in [&path].into_iter().chain(&overrides.paths) {
+                        checks.pass(path, &passwords).await?;
+                    }
+                    let keeps_path_override = overrides.may_be_sent(&site.rules, self.name, &decision);
+                    let destination = self.destination(origin, decision.terms.clone(), decision.sharing, &checks);
+                    self.ask(Destination { keeps_path_override, ..destination }, body).await
                 }
                 None if self.name.record.settings.files == FileSource::Releases => {
                     Box::pin(self.release(&site, &decision, &path, &mut checks, body)).await
@@ -142,16 +148,18 @@ impl<F: Files> Visit<'_, F> {
         Some(redirect(&format!("{scheme}://{domain}{port}{path}"), if self.request.method().is_safe() { 301 } else { 308 }))
     }
 
-    pub(crate) async fn ask(
-        &self,
-        origin: &Arc<Origin>,
+    pub(crate) fn destination<'a>(
+        &'a self,
+        origin: &'a Arc<Origin>,
         terms: Terms,
-        sharing: Sharing<'_>,
+        sharing: Sharing<'a>,
         checks: &Checks<'_>,
-        body: Payload,
-    ) -> Result<HttpResponse, Problem> {
-        self.files.admit_for_origin(checks.has_password).await.map_err(|error| self.files.problem(error))?;
-        let destination = Destination { origin, name: &self.name.host, terms, sharing, has_site_password: checks.has_password };
+    ) -> Destination<'a> {
+        Destination { origin, name: &self.name.host, terms, sharing, has_site_password: checks.has_password, keeps_path_override: false }
+    }
+
+    pub(crate) async fn ask(&self, destination: Destination<'_>, body: Payload) -> Result<HttpResponse, Problem> {
+        self.files.admit_for_origin(destination.has_site_password).await.map_err(|error| self.files.problem(error))?;
         gossip_cdn_cache::serve(Data::clone(self.worker), destination, self.request, body).await
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
-use gossip_cdn_cluster::{Answer, Node, ROOT, Start, eventually};
+use gossip_cdn_cluster::{Answer, Node, ROOT, Start, eventually, send};
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
 use crate::cache::origin::Origin;
@@ -181,4 +181,22 @@ fn a_change_of_the_site_does_not_lift_the_passwords_of_its_release() {
     }
     node.apply_site("site", &(origin.site() + "[[rules]]\npath = '/:any/staff/*'\npassword = ['a:b']"));
     assert_eq!(visit(&node, "/api/staff/new").status, 401);
+}
+
+#[test]
+fn a_header_that_names_another_path_or_host_gets_past_no_guard_and_no_route() {
+    let origin = Origin::start(|seen, wire| wire.respond(200, "", seen.header("x-original-url") + &seen.header("x-host")));
+    let (node, _) = with_guarded_origin(&origin);
+    let post = |headers: &[(&str, &str)]| send("POST", &node.url("/api/free"), &[&[("host", NAME)], headers].concat(), Some(b"x"));
+    for name in ["x-original-url", "x_original_url", "x-rewrite-url", "x-original-uri"] {
+        for (path, status) in [("/api/staff?a", 401), ("api/%53taff/a", 401), ("http://a.test/api/staff/", 401), ("/api/office/a", 403)] {
+            assert_eq!(post(&[(name, path)]).status, status, "{name}: {path}");
+        }
+    }
+    assert_eq!(origin.count(), 0);
+    for path in ["/internal", "/api/a/../staff/", "//api/a/internal", "http://inner.test/api/a", "/api/a, /internal"] {
+        assert_eq!(post(&[("x-original-url", path)]).text(), "", "{path}");
+    }
+    assert_eq!(post(&[("x-original-url", "/api/a"), ("x-original-url", "/internal")]).text(), "");
+    assert_eq!(post(&[("x-original-url", "/api/a?b"), ("x-host", "inner.test")]).text(), "/api/a?b");
 }
