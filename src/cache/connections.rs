@@ -7,6 +7,8 @@
 //! 4. No connection gets a request after [`MAX_AGE`], so a new address in DNS is used by then.
 //! 5. A write gets a connection that is new or has barely been idle, because it cannot be repeated if that is closed.
 
+mod resolver;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io;
@@ -29,6 +31,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::time::Instant;
 
+use self::resolver::Resolver;
 use crate::origins::Origin;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +48,7 @@ const BUFFER: usize = 64 << 10;
 
 /// The body of a request to an origin.
 pub(crate) type Outgoing = UnsyncBoxBody<Bytes, io::Error>;
-type Connector = HttpsConnector<HttpConnector>;
+type Connector = HttpsConnector<HttpConnector<Resolver>>;
 type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 
 /// The connections of one thread.
@@ -127,7 +130,7 @@ impl Connections {
     }
 
     fn connector(&self, origin: &Origin, names: &Names) -> Connector {
-        let mut tcp = HttpConnector::new();
+        let mut tcp = HttpConnector::new_with_resolver(Resolver);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));

@@ -18,3 +18,13 @@ pub fn is_private(ip: IpAddr) -> bool {
         IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
     }
 }
+
+/// Whether a cloud may serve a machine's settings and credentials at an address. Most use a link-local one.
+pub fn may_serve_metadata(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        // The others are those of Alibaba Cloud and Azure.
+        IpAddr::V4(ip) => ip.is_link_local() || matches!(ip.octets(), [100, 100, 100, 200] | [168, 63, 129, 16]),
+        // The others are those of Amazon and Google.
+        IpAddr::V6(ip) => ip.is_unicast_link_local() || matches!(ip.segments(), [0xfd00, 0xec2, ..] | [0xfd20, 0xce, ..]),
+    }
+}

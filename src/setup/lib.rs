@@ -82,7 +82,7 @@ fn is_plain(url: &str) -> bool {
 }
 
 /// Applies a setup, unless the network has done so before. Returns the changes. If this node knows that it was applied,
-/// it needs no other node.
+/// it needs no other node. The setup comes from the node's configuration, so it has the rights of the admin key.
 pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>, Error> {
     let fingerprint = fingerprint_of(setup).await?;
     let was_applied = || service.owner_settings().map(|settings| settings.applied.contains(&fingerprint));
@@ -91,7 +91,7 @@ pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>,
         service.settings.unfilled.check()?;
         service.barriers.pass().await?;
     }
-    if was_applied()? { Ok(Vec::new()) } else { Plan::new(service, setup.clone(), false).await?.apply().await }
+    if was_applied()? { Ok(Vec::new()) } else { Plan::new(service, &Principal::Admin, setup.clone(), false).await?.apply().await }
 }
 
 /// Whether an error means that the setup is wrong, so that trying again would not help.
@@ -122,7 +122,7 @@ async fn fingerprint_of(setup: &Setup) -> Result<u64, Error> {
 
 impl<'a> Plan<'a> {
     /// Compares the network with a setup, and changes nothing. With `prunes`, what the setup leaves out is to be removed.
-    pub async fn new(service: &'a Service, setup: Setup, prunes: bool) -> Result<Self, Error> {
+    pub async fn new(service: &'a Service, author: &Principal, setup: Setup, prunes: bool) -> Result<Self, Error> {
         service.barriers.pass().await?;
         service.refresh_sites()?;
         let mut plan = Self {
@@ -137,7 +137,7 @@ impl<'a> Plan<'a> {
             removed_webhooks: Vec::new(),
         };
         let settings = plan.plan_settings()?;
-        sites::prepare(service, &settings.hosts, &mut plan.setup.sites).await?;
+        sites::prepare(service, author, &settings.hosts, &mut plan.setup.sites).await?;
         plan.plan_buckets(&settings).await?;
         plan.plan_keys().await?;
         Ok(plan)

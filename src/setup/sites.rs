@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_cdn_platform::password;
 use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
+use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_sites::admission::{admit, check_keeps_passwords, check_logins, wrong_site};
 
@@ -26,18 +27,29 @@ pub(crate) fn without_secrets(site: &SiteSettings) -> SiteSettings {
 }
 
 /// Checks the sites, and gives them the form in which they are stored.
-pub(crate) async fn prepare(service: &Service, hosts: &ApiHosts, sites: &mut BTreeMap<String, SiteSettings>) -> Result<(), Error> {
+pub(crate) async fn prepare(
+    service: &Service,
+    author: &Principal,
+    hosts: &ApiHosts,
+    sites: &mut BTreeMap<String, SiteSettings>,
+) -> Result<(), Error> {
     let mut names = BTreeSet::new();
     if let Some(name) = sites.values().flat_map(SiteSettings::names).find(|name| !names.insert(*name)) {
         return Err(invalid(format!("The host name {name} is used twice.")));
     }
     for (name, site) in sites {
-        *site = stored_form(service, hosts, name, site.clone()).await.map_err(|error| in_entry("site", name, error))?;
+        *site = stored_form(service, author, hosts, name, site.clone()).await.map_err(|error| in_entry("site", name, error))?;
     }
     Ok(())
 }
 
-async fn stored_form(service: &Service, hosts: &ApiHosts, name: &str, mut site: SiteSettings) -> Result<SiteSettings, Error> {
+async fn stored_form(
+    service: &Service,
+    author: &Principal,
+    hosts: &ApiHosts,
+    name: &str,
+    mut site: SiteSettings,
+) -> Result<SiteSettings, Error> {
     check_logins(&site)?;
     service.check_no_upload_link(name).await?;
     let old_site = service.buckets.bucket(name)?.and_then(|bucket| bucket.config.site).unwrap_or_default();
@@ -57,7 +69,7 @@ async fn stored_form(service: &Service, hosts: &ApiHosts, name: &str, mut site: 
     });
     let site = hashing.await.map_err(|_| Error::Stopped)??;
     check_keeps_passwords(service, name, &site).await?;
-    admit(service, hosts, name, &site).map(|()| site)
+    admit(service, author, hosts, name, &site).map(|()| site)
 }
 
 /// Takes the hidden secrets from the earlier form of a rule. A password that has not changed keeps its hash and salt.

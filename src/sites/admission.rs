@@ -3,16 +3,25 @@
 use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_schema::site::Series;
+use gossip_cdn_service::auth::{Denial, Principal};
 use gossip_cdn_service::{Error, Service};
+
+use crate::site::needs_admin_key;
 
 /// The most logins in a site. No more would fit into its record, and each takes time to hash.
 const MAX_LOGINS: usize = 100;
 
-/// Checks the settings of the site `name`, and that its host names are free while the API has `hosts`.
-pub fn admit(service: &Service, hosts: &ApiHosts, name: &str, site: &SiteSettings) -> Result<(), Error> {
+/// Checks the settings of the site `name`, that `author` may store them, and that its host names are free while the API
+/// has `hosts`.
+pub fn admit(service: &Service, author: &Principal, hosts: &ApiHosts, name: &str, site: &SiteSettings) -> Result<(), Error> {
     crate::check(site).map_err(wrong_site)?;
     if service.settings.is_exposed && crate::needs_locked_node(site) {
         return Err(needs_lock());
+    }
+    // Any change of such a site counts, because a new rule or name could open more of its origin.
+    let owns_machine = matches!(author, Principal::Admin | Principal::Everybody);
+    if needs_admin_key(site) && !owns_machine && stored_site(service, name)?.as_ref() != Some(site) {
+        return Err(Denial::MachineMetadata.into());
     }
     if site.files == FileSource::Bucket && site.domains.iter().any(|domain| domain.starts_with('*')) {
         return Err(wrong_site("a domain with * is for previews, which only a site with releases has"));

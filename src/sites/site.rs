@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::Uri;
 use actix_web::http::header::HeaderName;
 use gossip_cdn_cache::{Cache, Origin, OriginConfig, authorities_in, without_parameters};
+use gossip_cdn_platform::address::may_serve_metadata;
 use gossip_cdn_protocol::model::bucket::site::{FileSource, OriginSettings, Preset, SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::member::is_base_url;
+use gossip_cdn_schema::site::forwarding::as_gateways_read;
 use gossip_cdn_schema::site::headers::check_request_header;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, is_within};
@@ -64,6 +67,27 @@ pub fn check(settings: &SiteSettings) -> Result<(), SiteError> {
 /// Whether a site makes nodes call other servers, or restricts access. At an open node, anybody could change that.
 pub fn needs_locked_node(settings: &SiteSettings) -> bool {
     !settings.origins.is_empty() || settings.rules.iter().any(restricts_access)
+}
+
+/// Whether a site could read what a cloud tells only the node's machine, such as its credentials. Some of these
+/// services rely on `X-Forwarded-For` to recognize a request that a proxy has passed on.
+pub(crate) fn needs_admin_key(settings: &SiteSettings) -> bool {
+    let mut urls = settings.origins.values().flat_map(|origin| &origin.urls);
+    let of_origins = settings.origins.values().flat_map(|origin| origin.request_headers.keys());
+    let mut headers = settings.rules.iter().flat_map(|rule| rule.request_headers.keys()).chain(of_origins);
+    urls.any(|url| host_in(url).parse().is_ok_and(may_serve_metadata))
+        || headers.any(|name| as_gateways_read(&name.to_ascii_lowercase()) == "x-forwarded-for")
+}
+
+/// The host in a URL, without the brackets of an IPv6 address.
+fn host_in(url: &str) -> String {
+    url.parse::<Uri>().unwrap_or_default().host().unwrap_or_default().trim_matches(['[', ']']).to_ascii_lowercase()
+}
+
+/// Whether a host is an address in a form that only some programs read, such as `0x7f.1`.
+fn is_disguised_address(host: &str) -> bool {
+    let is_number = |label: &str| label.starts_with("0x") || label.bytes().all(|byte| byte.is_ascii_digit());
+    host.split('.').all(is_number) && host.parse::<IpAddr>().is_err()
 }
 
 fn restricts_access(rule: &SiteRule) -> bool {
@@ -169,6 +193,9 @@ fn origin_config(given: &OriginSettings, site: &SiteSettings) -> Result<OriginCo
     // The error does not repeat the URL, which may contain a password.
     if urls.is_empty() || !urls.iter().all(|url| is_base_url(url) && has_valid_port(url)) {
         return Err(SiteError::new("urls", "give each a scheme, a host and perhaps a port, without a path, such as https://10.0.0.5:8443"));
+    }
+    if urls.iter().any(|url| is_disguised_address(&host_in(url))) {
+        return Err(SiteError::new("urls", "write an IPv4 address as four decimal numbers, such as 10.0.0.5"));
     }
     if given.host.as_ref().is_some_and(|host| !is_base_url(&format!("http://{host}"))) {
         return Err(SiteError::new("host", "expected a host name, perhaps with a port"));

@@ -287,7 +287,7 @@ async fn store(
     let configure = |config: &mut BucketConfig| {
         let site = change(config.site.as_ref())?;
         if let Some(site) = &site {
-            admit(service, &service.api_hosts()?, name, site)?;
+            admit(service, &auth::principal(request), &service.api_hosts()?, name, site)?;
         }
         config.site = site;
         Ok(())

@@ -44,6 +44,8 @@ pub enum Denial {
     RetentionTooLong(u16),
     /// A retention or a legal hold protects the version.
     Locked,
+    /// Only the admin key may store a site that could read the settings of a node's machine.
+    MachineMetadata,
     /// Only the admin key may do this.
     NeedsAdminKey,
     /// The client's key is that of a session, which cannot begin another.
@@ -136,6 +138,11 @@ impl Denial {
                  --public-uploads true` has allowed it.",
             ),
             Self::Locked => forbidden("locked", "This version is protected by a retention period or a legal hold; nothing was changed."),
+            Self::MachineMetadata => forbidden(
+                "right",
+                "Nothing was changed. A site with an origin at a link-local or metadata address, or with a rule for X-Forwarded-For, \
+                 could read a cloud machine's credentials. Use the admin key in the node's data folder for such a site.",
+            ),
             Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
             Self::NeedsAdminKey => forbidden(
                 "right",

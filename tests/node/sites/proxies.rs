@@ -156,3 +156,32 @@ fn a_secret_header_goes_only_to_its_own_origin() {
         assert_eq!(visit_with(&node, path, &[("x-all", "forged")]).text(), sent, "{path}");
     }
 }
+
+#[test]
+fn only_the_admin_key_stores_a_site_that_could_read_the_settings_of_a_cloud_machine() {
+    let node = Node::locked();
+    let put = |file: &str| node.ask_with(ROOT, "PUT", "/-/sites/site", &[], Some(file.as_bytes()));
+    let at = |host: &str| format!("origins.app.urls = ['http://127.0.0.1:9', 'http://{host}']");
+    for file in [
+        at("169.254.169.254"),
+        at("[fe80::1]:81/"),
+        at("[::ffff:169.254.0.1]"),
+        at("[fd00:ec2::254]"),
+        at("localhost") + "\norigins.app.request_headers.x_forwarded_for = '192.0.2.1'",
+        "rules = [{ path = '/*', request_headers.X-Forwarded-For = '' }]".to_owned(),
+    ] {
+        assert!(put(&file).problem(403).contains("admin key"), "{file}");
+        node.apply_site("site", &file);
+        assert_eq!(put(&file).status, 200, "it changes nothing");
+        put(&format!("domains = ['{NAME}']\n{file}")).problem(403);
+    }
+    for host in ["2852039166", "0xA9.0376.1", "169.254.169.254."] {
+        assert!(put(&at(host)).problem(400).contains("four decimal numbers"), "{host}");
+    }
+    node.ask_with(ROOT, "PATCH", "/-/sites/other?proxy=http://169.254.169.254/", &[], Some(b"")).problem(403);
+    let setup = br#"{"sites": {"other": {"origins": {"app": {"urls": ["http://169.254.169.254"]}}}}}"#;
+    assert!(
+        node.ask_with(ROOT, "PUT", "/-/setup", &[("content-type", "application/json")], Some(setup)).problem(400).contains("admin key")
+    );
+    assert_eq!(node.as_admin("GET", "/-/sites/other").status, 404);
+}
