@@ -4,6 +4,7 @@
 pub(crate) mod recover;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
+pub(crate) mod time;
 
 use std::time::Duration;
 

@@ -253,6 +253,12 @@ pub enum DataCommand {
     /// may be lost. Prints the blobs and objects whose content is on no live node.
     #[command(after_help = "Example: gossip-cdn data recover --node http://127.0.0.1:7702 --yes")]
     Recover(recover::RecoverArgs),
+    /// Confirm that the time is right, so that files expire and locks end again
+    ///
+    /// A node doubts the time after a clock has jumped, or after clocks have disagreed; `gossip-cdn doctor` reports that.
+    /// The command shows the time on this machine, and asks. The node refuses it if the voters have another time.
+    #[command(after_help = "Example: gossip-cdn data confirm-time")]
+    ConfirmTime(health::time::ConfirmTimeArgs),
 }
 
 /// Runs a client's command and returns the exit code. Call it in an actix system.
@@ -276,6 +282,7 @@ pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Message(MessageCommand::Say(arguments)) => messages::say(&screen, arguments).await,
         ClientCommand::Message(MessageCommand::History(arguments)) => messages::history(&screen, arguments).await,
         ClientCommand::Message(MessageCommand::Adopt(arguments)) => messages::adopt(&screen, arguments).await,
+        ClientCommand::Data(DataCommand::ConfirmTime(arguments)) => health::time::confirm(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Recover(arguments)) => recover::run(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Salvage(arguments)) => salvage::run(&screen, arguments).await,
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,

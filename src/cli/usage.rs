@@ -58,8 +58,23 @@ const SHORT_FORMS: [(&str, [&str; 2]); 29] = [
 ];
 
 /// The commands and aliases that delete, revoke or replace something, in any group.
-const DESTRUCTIVE: &[&str] =
-    &["adopt", "delete", "drain", "expel", "forget", "logout", "mv", "purge", "recover", "restore", "revoke", "rm", "rollback", "salvage"];
+const DESTRUCTIVE: &[&str] = &[
+    "adopt",
+    "confirm-time",
+    "delete",
+    "drain",
+    "expel",
+    "forget",
+    "logout",
+    "mv",
+    "purge",
+    "recover",
+    "restore",
+    "revoke",
+    "rm",
+    "rollback",
+    "salvage",
+];
 
 /// What other tools call our commands.
 const SYNONYMS: [(&str, &str); 3] = [("deploy", "publish"), ("serve", "node"), ("server", "node")];

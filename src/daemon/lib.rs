@@ -395,7 +395,8 @@ fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeCo
     let trimmer = Trimmer::new(store.clone());
     jobs.spawn("trim", move || trimmer.run());
     let dropping = store.clone();
-    jobs.spawn("dropped-objects", move || dropping.watch_dropped(wall));
+    let timekeeper = driver.clone();
+    jobs.spawn("dropped-objects", move || dropping.watch_dropped(move || timekeeper.reached_time()));
     let watched = store.clone();
     jobs.spawn("payload-files", move || watched.watch_disks());
     let (inheriting, driver) = (store.clone(), driver.clone());

@@ -20,5 +20,6 @@ pub(crate) mod scrub;
 pub(crate) mod setup;
 pub(crate) mod sites;
 pub(crate) mod status;
+pub(crate) mod time;
 pub(crate) mod traffic;
 pub(crate) mod webhooks;

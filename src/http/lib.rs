@@ -182,6 +182,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(salvage::salvage);
     routes.add(salvage::list_dropped);
     routes.add(recovery::recover);
+    routes.add(admin::time::confirm_time);
     routes.add(backup::backup);
     routes.add(events::events);
     routes.add(network::network);

@@ -1,10 +1,12 @@
 //! Monotonic and wall-clock time. The core never reads a clock: the current time is passed in with every input.
 
+use std::collections::BTreeSet;
 use std::ops::Add;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
 /// A clock that is within so many milliseconds of the network's time is used as it is. It is then as exact as a
@@ -59,14 +61,37 @@ pub enum NetworkTime {
     /// The node is the only voter, or has no log. Its own clock counts.
     #[default]
     Own,
-    /// There is one voter, and its clock has jumped within the last hour.
-    Jumped,
+    /// The voters have a time, but there is a reason not to rely on it.
+    Doubted(Doubt),
     /// The clocks of a majority of the voters agree, and had reached this time at this instant.
     Agreed(Now),
     /// The node waits for the clocks of the voters, for two seconds at most. This is the last time that they agreed on.
     Measuring(Option<Now>),
     /// No majority of the voters is known to agree.
     Unknown,
+}
+
+/// Why a node does not rely on the time of its voters. Every doubt ends when the clocks agree again, or when the
+/// operator confirms the time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Doubt {
+    /// The clock of a node without peers has jumped by less than a day. This doubt also ends after an hour.
+    SmallJump,
+    /// The time has jumped, and no second clock has confirmed it.
+    Jump,
+    /// Clocks have disagreed, and no majority of those clocks is known to show this time.
+    Dispute,
+}
+
+/// What a node keeps on disk about the time, so that a restart ends no doubt.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimeMemory {
+    /// The time of the voters when this was stored, even if it was in doubt.
+    pub last_seen: Option<WallTime>,
+    /// The sum of the jumps that nobody has confirmed, in milliseconds. It is negative if the time went back.
+    pub jump: i64,
+    /// The nodes whose clocks counted while clocks disagreed. It is empty if there is no dispute.
+    pub parties: BTreeSet<NodeId>,
 }
 
 impl NetworkTime {
@@ -76,7 +101,7 @@ impl NetworkTime {
         match self {
             Self::Own => Some(own.wall),
             Self::Agreed(agreed) => Some(agreed.wall_at(own.instant)),
-            Self::Jumped | Self::Measuring(_) | Self::Unknown => None,
+            Self::Doubted(_) | Self::Measuring(_) | Self::Unknown => None,
         }
     }
 
@@ -89,7 +114,7 @@ impl NetworkTime {
 
     /// Whether a retention may begin. A single voter will never know better.
     pub fn may_begin_retention(self) -> bool {
-        matches!(self, Self::Own | Self::Jumped | Self::Agreed(_))
+        matches!(self, Self::Own | Self::Doubted(Doubt::SmallJump | Doubt::Jump) | Self::Agreed(_))
     }
 }
 

@@ -32,7 +32,7 @@ use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::record::Record;
 use crate::model::record::floors::Floors;
 use crate::model::summary::Root;
-use crate::model::time::WallTime;
+use crate::model::time::{TimeMemory, WallTime};
 use crate::model::version::VersionId;
 use crate::store::Missing;
 use crate::wire::{Ack, Answer, Enclosure, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
@@ -172,6 +172,8 @@ pub struct Persist {
     pub keeping: Vec<(ContentHash, KeepingChange)>,
     /// The whole ledger of access keys, if it changed.
     pub ledger: Option<Ledger>,
+    /// What this node remembers of the time, if it is to be replaced.
+    pub time: Option<Box<TimeMemory>>,
     /// Changes of the log, in this order.
     pub log: Vec<crate::log::disk::LogChange>,
     /// Changes of the pins that keep the bytes of undecided writes, in this order.
@@ -298,6 +300,8 @@ pub enum Command {
     Forget(NodeId),
     /// Expel a member from this closed network, whatever its state, or all nodes of its owner.
     Expel(NodeId, Expulsion),
+    /// The operator says that this is the time. End this node's doubt, if the voters have that time.
+    ConfirmTime(WallTime),
     /// This node is about to stop, so no client waits for other nodes any more. A client that waits for copies or a
     /// delivery gets an answer that says how far its request has come.
     Conclude,
@@ -397,6 +401,8 @@ pub enum Reply {
     AdoptLog(Result<Founding, AdoptError>),
     /// To [`Command::Forget`] and [`Command::Expel`]: the new claim, durable here, which now spreads.
     Forget(Result<Member, ForgetError>),
+    /// To [`Command::ConfirmTime`]: whether there was a doubt. Its end is durable.
+    ConfirmTime(Result<bool, ConfirmTimeError>),
     /// To [`Command::Conclude`].
     Concluded,
     /// To [`Command::Leave`].
@@ -406,6 +412,17 @@ pub enum Reply {
 /// No holder of a payload could be reached for now; the search goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoHolder;
+
+/// Why a time was not confirmed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConfirmTimeError {
+    /// Too few voters answer, or the clocks of the running nodes still disagree.
+    NoAgreement,
+    /// The voters have this other time.
+    OtherTime(WallTime),
+    /// The core has ended.
+    Stopped,
+}
 
 /// Why a member was not forgotten.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -48,8 +48,8 @@ use self::membership::ending;
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::io::{
-    AdoptError, CallError, Command, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, RecoverError,
-    Refusal, Reply, SayError, Unavailable, WriteError, Written,
+    AdoptError, CallError, Command, ConfirmTimeError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist,
+    RecoverError, Refusal, Reply, SayError, Unavailable, WriteError, Written,
 };
 use crate::log::conflict::Conflict;
 use crate::log::replica::{LogPurpose, Replica};
@@ -356,12 +356,12 @@ impl<S: Store> Node<S> {
             placement: Placement::new(config.placement, store.layout()?),
             zoned_layout: None,
             ledger: store.ledger()?,
+            clocks: Clocks::new(me.id, now, store.time_memory()?),
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
             credentials: config.credentials,
             allowances: Allowances::default(),
             clock: HybridClock::default(),
-            clocks: Clocks::new(me.id, now),
             timed_epoch: None,
             callbacks: Callbacks::new(me.relays().to_vec(), now.instant),
             last_reachability: Reachability::Unknown,
@@ -459,6 +459,7 @@ impl<S: Store> Node<S> {
         if let Err(error) = done.and_then(|()| self.write_log(now, out)) {
             self.fail(error, out);
         }
+        self.attach_first_time(out);
         self.end_identity(out);
         #[cfg(debug_assertions)]
         self.check();
@@ -689,6 +690,7 @@ fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out:
         Command::Say(_) => Reply::Say(Err(if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) })),
         Command::AdoptLog(_) => Reply::AdoptLog(Err(if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) })),
         Command::Forget(_) | Command::Expel(..) => Reply::Forget(Err(ForgetError::Store(error.clone()))),
+        Command::ConfirmTime(_) => Reply::ConfirmTime(Err(ConfirmTimeError::Stopped)),
         Command::Conclude => Reply::Concluded,
         Command::Leave => Reply::Left,
     };

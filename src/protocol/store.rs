@@ -22,6 +22,7 @@ use crate::model::record::floors::{Floor, Floors};
 use crate::model::stamp::Stamp;
 use crate::model::summary::Summary;
 use crate::model::summary::sketch::SketchHasher;
+use crate::model::time::TimeMemory;
 
 /// A payload that a record names and this node does not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,6 +151,9 @@ pub trait Store {
 
     /// The ledger of access keys.
     fn ledger(&self) -> Result<Ledger, StoreError>;
+
+    /// The memory of the time that was persisted last. Read once at a start.
+    fn time_memory(&self) -> Result<TimeMemory, StoreError>;
 
     /// All committed pins. Read once at a start.
     fn pins(&self) -> Result<Vec<Pin>, StoreError>;

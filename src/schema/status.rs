@@ -320,6 +320,13 @@ pub struct TimeStatus {
     pub wrong_clocks: BTreeMap<String, i64>,
 }
 
+/// The result of confirming the time.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct TimeConfirmation {
+    /// Whether the node had doubted the time. If not, nothing has changed.
+    pub was_doubted: bool,
+}
+
 /// Where a node takes its time from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -329,8 +336,13 @@ pub enum TimeSource {
     /// Its own clock, because no other node votes.
     #[default]
     Own,
-    /// Its own clock. That of the only voter has jumped, so nothing expires for an hour.
+    /// Its own clock. That clock has jumped by less than a day, so nothing expires for an hour.
     Jumped,
+    /// Its own clock. The time has jumped, so nothing expires until a second clock or the operator confirms it.
+    Unconfirmed,
+    /// Its own clock. Clocks have disagreed, so nothing expires, and no retention begins or ends, until they agree again
+    /// or the operator confirms the time.
+    Disputed,
     /// It is waiting for the clocks of the voters.
     Measuring,
     /// Its own clock, because no majority of the voters is known to agree. Nothing expires, and no retention begins or

@@ -7,6 +7,7 @@
 //! | `members` | listing, introducing, forgetting and draining members |
 //! | [`disks`] | listing, adding and removing the disks of this node |
 //! | `invitations` | who belongs to a closed network: invitations, expulsions |
+//! | `time` | the operator's confirmation of a time that is in doubt |
 //! | `secret` | the settings that all nodes of an owner need |
 
 pub mod access_logs;
@@ -19,6 +20,7 @@ mod owner_settings;
 mod secret;
 mod snapshot;
 mod status;
+mod time;
 
 use std::time::Duration;
 

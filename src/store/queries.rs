@@ -13,6 +13,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::floors::{Floor, Floors};
 use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::model::summary::sketch::SketchHasher;
+use gossip_cdn_protocol::model::time::TimeMemory;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, Record, Stamp, StoreError};
 use redb::Error;
@@ -38,6 +39,10 @@ impl gossip_cdn_protocol::Store for Store {
 
     fn archived(&self, owner: OwnerId, bucket: &str, key: &str, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
         Ok(self.archived_objects(owner, bucket, Some(key), limit)?.iter().map(|version| version.id).collect())
+    }
+
+    fn time_memory(&self) -> Result<TimeMemory, StoreError> {
+        reading(|| self.shared.view()?.meta(tables::TIME)).map(Option::unwrap_or_default)
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {

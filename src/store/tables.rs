@@ -225,6 +225,8 @@ pub(super) const CREDENTIALS: &str = "admission";
 pub(super) const CONTACTS: &str = "contacts";
 /// In [`META`]: the ledger of access keys, JSON.
 pub(super) const LEDGER: &str = "access-keys";
+/// In [`META`]: the last time that the node has seen, and its doubts about it, JSON.
+pub(super) const TIME: &str = "time";
 /// In [`META`]: the floors of the logs, JSON.
 pub(super) const FLOORS: &str = "floors";
 /// In [`META`]: the layout, JSON.

@@ -3,6 +3,8 @@
 The clock is wrong for three seconds or from the node's start, at the coordinator or at another node. Dates, the ends of
 locks and expiry must stay within five seconds of the truth, and `bucket restore` must be right. No upload or key may
 end early, and `doctor` must name the node from both others.
+
+With one or two nodes, a wrong clock must destroy nothing, whichever node stops or restarts.
 """
 
 import base64
@@ -189,19 +191,81 @@ def run_alone(node):
         node.stop()
         node.set_clock(0)
         node.start()
-    print("a single node has let nothing expire after a jump")
+    node.stop()
+    node.set_clock(JUMP)
+    node.start()
+    wait_until("doctor names the remedy", lambda: "data confirm-time" in node.command("doctor").stdout)
+    expect(node.command("data", "confirm-time", "--yes").returncode == 4, "the right time has confirmed a wrong clock")
+    time.sleep(2)
+    expect(native(node, "GET", f"/blobs/{blob}").status == 200, "a blob has expired after a start with a wrong clock")
+    node.ask("POST", time.strftime("/-/confirm-time?now=%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + JUMP)))
+    wait_until("the blob expires", lambda: native(node, "GET", f"/blobs/{blob}").status != 200)
+    print("a single node has let nothing expire after a jump, until the time was confirmed")
+
+
+def configure(node, bucket, name, xml):
+    digest = base64.b64encode(hashlib.md5(xml.encode()).digest()).decode()
+    answer = node.client().s3("PUT", body=xml, headers={"content-md5": digest}, query={name: ""}, bucket=bucket)
+    expect(answer.status == 200, answer)
+
+
+def run_pair(cluster):
+    """One of two clocks jumps ahead, and the other node gives up its vote when it stops."""
+    wrong, right = cluster.nodes
+    rule = "<LifecycleConfiguration><Rule><ID>old</ID><Status>Enabled</Status><Filter/>{}</Rule></LifecycleConfiguration>"
+    earlier = "<NoncurrentVersionExpiration><NoncurrentDays>60</NoncurrentDays></NoncurrentVersionExpiration>"
+    native(wrong, "PUT", "/-/buckets/locked")
+    configure(wrong, BUCKET, "lifecycle", rule.format("<Expiration><Days>30</Days></Expiration>"))
+    for name, xml in (SETTINGS | {"lifecycle": rule.format(earlier)}).items():
+        configure(wrong, "locked", name, xml)
+    for path in [f"/{BUCKET}/{number}" for number in range(20)] + 2 * [f"/locked/{number}" for number in range(5)]:
+        native(wrong, "PUT", path, random.randbytes(10))
+
+    def check_after(seconds, node=wrong):
+        time.sleep(seconds)
+        counts = [len(json.loads(native(node, "GET", f"/-/versions/{bucket}").body)["versions"]) for bucket in (BUCKET, "locked")]
+        expect(counts == [20, 10], f"of 20 objects and 10 locked versions, {counts} are left")
+
+    def await_source(source):
+        wait_until(f"the time is {source}", lambda: all(node.status()["time"]["source"] == source for node in cluster.running()))
+
+    wrong.set_clock(JUMP)
+    await_source("unknown")
+    for restarts_too in False, True:
+        right.stop(signal.SIGTERM)
+        if restarts_too:
+            restart(wrong)
+        check_after(10)
+        expect("data confirm-time" in wrong.command("doctor").stdout, "doctor does not name the remedy")
+        expect(wrong.request("PUT", "/locked/refused", "bytes", check=False).status == 503, "a retention has begun")
+        right.start()
+        wait_until("both nodes vote", cluster.is_whole)
+        check_after(3)
+    wrong.set_clock(0)
+    await_source("network")
+
+    wrong.set_clock(JUMP)
+    await_source("unknown")
+    wrong.stop(signal.SIGTERM)
+    await_source("disputed")
+    expect(right.command("data", "confirm-time").returncode == 2, "the time was confirmed without a question")
+    right.output("data", "confirm-time", "--yes")
+    restart(right)
+    await_source("own")
+    check_after(3, right)
+    print("two nodes have kept 20 objects and 10 locked versions while one clock was wrong and both restarted")
 
 
 def main():
     options = argument_parser(__doc__, "debug").parse_args()
     network = Network()
+    with Cluster(network.add_hosts(2), options.binary, has_fake_clocks=True) as cluster:
+        run_pair(cluster)
     with Cluster(network.add_hosts(1), options.binary, has_fake_clocks=True) as cluster:
         run_alone(*cluster.nodes)
     with Cluster(network.add_hosts(3), options.binary, has_fake_clocks=True) as cluster:
         for name, xml in SETTINGS.items():
-            digest = base64.b64encode(hashlib.md5(xml.encode()).digest()).decode()
-            answer = cluster.nodes[0].client().s3("PUT", body=xml, headers={"content-md5": digest}, query={name: ""})
-            expect(answer.status == 200, answer)
+            configure(cluster.nodes[0], BUCKET, name, xml)
         for number, case in enumerate(itertools.product([JUMP, -JUMP], [True, False], [False, True])):
             run(cluster, f"round{number}", *case)
         run_without_network_time(cluster)

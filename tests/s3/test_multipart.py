@@ -198,6 +198,12 @@ class Multipart(WithBucket):
             self.a.stop(signal.SIGTERM)
             self.a.environment |= ahead_by(days)
             self.a.start()
+            # A single node cannot tell days of downtime from a wrong clock.
+            wait_until("the node doubts the time", lambda: self.a.status()["time"]["source"] == "unconfirmed")
+            now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + days * 86_400))
+            self.a.ask("POST", f"/-/confirm-time?now={now}")
+            self.a.stop(signal.SIGTERM)
+            self.a.start()
             # The first sweep follows the start.
             wait_until("the node has run for a while", lambda: self.a.status()["uptime"] >= 2)
         wait_until("the upload is removed", lambda: not self.a.ask("GET", "/-/placement")["unfinished_bytes"] and not self.stored())

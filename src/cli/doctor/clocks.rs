@@ -10,6 +10,8 @@ use crate::screen::printable;
 
 const CHECK: &str = "time";
 const REMEDY: &str = "synchronise the clocks of all nodes, for example with NTP";
+const CONFIRM: &str = "correct any wrong clock, and start the nodes that are down; if the time is right and this remains, run \
+                       `gossip-cdn data confirm-time` at this node";
 
 pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
     let reference = if time.source == TimeSource::Network { "the network's time" } else { "this node's clock" };
@@ -24,8 +26,18 @@ pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
         TimeSource::Network | TimeSource::Own | TimeSource::Measuring => {}
         TimeSource::Jumped => findings.push(Finding::warning(
             CHECK,
-            "the clock of the only voter has jumped, so nothing expires and no retention ends for an hour",
-            "check that its time is right; a restart of the nodes ends the pause",
+            "the clock of this node has jumped, so nothing expires and no retention ends for an hour",
+            "correct the clock within that hour; if it is right, `gossip-cdn data confirm-time` ends the pause",
+        )),
+        TimeSource::Unconfirmed => findings.push(Finding::fault(
+            CHECK,
+            "the clock of the only voter has jumped, or the node was off for a day or more, so nothing expires and no retention ends",
+            CONFIRM,
+        )),
+        TimeSource::Disputed => findings.push(Finding::fault(
+            CHECK,
+            "the clocks have disagreed, and too few of them confirm the time, so nothing expires, and no retention begins or ends",
+            CONFIRM,
         )),
         // Without a wrong clock, voters are missing, and other checks say so.
         TimeSource::Unknown if findings.is_empty() => {}

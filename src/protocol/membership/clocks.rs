@@ -6,14 +6,18 @@
 //!    clock, for at most [`MAX_AGE`].
 //! 3. When this node's clock jumps, all readings are taken again. The machine may have been suspended, and its monotonic
 //!    clock with it.
-//! 4. A single voter has nobody to compare with. After a jump, its time is not relied on for [`PAUSE`].
+//! 4. After a jump, or after a dispute among the clocks, the time of the voters may be in doubt: see [`doubts`].
+
+mod doubts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::doubts::{Doubts, Poll};
+use crate::io::ConfirmTimeError;
 use crate::model::ids::NodeId;
 use crate::model::stamp::Stamp;
-use crate::model::time::{Instant, NetworkTime, Now, TOLERANCE, WallTime};
+use crate::model::time::{Instant, NetworkTime, Now, TOLERANCE, TimeMemory, WallTime};
 use crate::planted::{Bug, is_planted};
 
 /// Clocks agree if they differ by at most so many milliseconds.
@@ -26,10 +30,19 @@ const MAX_AGE: Duration = Duration::from_mins(15);
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 /// How long the node waits for missing readings, before it does without network time.
 const MEASURING: Duration = Duration::from_secs(2);
-/// How long the time of a single voter is not relied on after a jump.
-const PAUSE: Duration = Duration::from_hours(1);
 /// The longest time between two evaluations.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The nodes whose clocks count.
+#[derive(Debug, Default)]
+pub(crate) struct Timekeepers {
+    /// The founder's voters. Without any, this node's own clock gives the time.
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// The nodes that can confirm or dispute the clock of a single voter: this one, and the founder's live ones.
+    pub(crate) observers: BTreeSet<NodeId>,
+    /// Whether the founder has a node besides this one, even if it is down.
+    pub(crate) has_peers: bool,
+}
 
 /// What this node knows of the clocks in its network.
 #[derive(Debug)]
@@ -44,16 +57,14 @@ pub(crate) struct Clocks {
     time: NetworkTime,
     /// The latest network time that there was.
     last_agreed: Option<Now>,
-    /// The node whose clock gave that time, if it was the only one that counted.
-    sole_source: Option<NodeId>,
     /// Since when there is no network time.
     lost: Option<Instant>,
-    paused_until: Instant,
+    pub(crate) doubts: Doubts,
     next_evaluation: Instant,
 }
 
 impl Clocks {
-    pub(crate) fn new(me: NodeId, own: Now) -> Self {
+    pub(crate) fn new(me: NodeId, own: Now, memory: TimeMemory) -> Self {
         Self {
             me,
             own,
@@ -61,9 +72,8 @@ impl Clocks {
             asked: BTreeMap::new(),
             time: NetworkTime::Measuring(None),
             last_agreed: None,
-            sole_source: None,
             lost: None,
-            paused_until: Instant::default(),
+            doubts: Doubts::new(memory, own.instant),
             next_evaluation: own.instant,
         }
     }
@@ -104,37 +114,61 @@ impl Clocks {
         self.next_evaluation <= self.own.instant
     }
 
-    /// Derives the network's time from the clocks of `voters`. Without voters, this node's own clock counts.
-    pub(crate) fn evaluate(&mut self, voters: &BTreeSet<NodeId>) {
+    /// Derives the network's time from the clocks of the timekeepers.
+    pub(crate) fn evaluate(&mut self, keepers: &Timekeepers) {
         let now = self.own.instant;
         self.next_evaluation = now + INTERVAL;
         self.readings.retain(|_, reading| now.since(reading.instant) <= MAX_AGE);
         self.asked.retain(|_, asked| now.since(*asked) < ASK_AGAIN);
-        let is_alone = voters.iter().all(|voter| *voter == self.me);
-        let known = Vec::from_iter(voters.iter().filter_map(|voter| self.reading_of(*voter)));
-        let is_incomplete = known.len() < voters.len();
-        let agreed = if is_alone { Some(self.own.wall) } else { agreed_time(known, voters.len() / 2 + 1) };
-        let Some(wall) = agreed else {
+        let poll = self.poll(keepers, self.doubts.parties());
+        self.doubts.notice_dispute(&poll);
+        let Some(wall) = self.time_of(&keepers.voters) else {
+            let is_incomplete = keepers.voters.iter().any(|voter| self.reading_of(*voter).is_none());
             let is_waiting = is_incomplete && now.since(*self.lost.get_or_insert(now)) < MEASURING;
             self.time = if is_waiting { NetworkTime::Measuring(self.last_agreed) } else { NetworkTime::Unknown };
             return;
         };
-        let has_jumped = self.last_agreed.is_some_and(|last| last.wall_at(now).0.abs_diff(wall.0) > AGREEMENT);
-        let sole_source = (voters.len() <= 1).then(|| voters.first().copied().unwrap_or(self.me));
-        if std::mem::replace(&mut self.sole_source, sole_source) != sole_source {
-            self.paused_until = now;
-        } else if has_jumped && sole_source.is_some() {
-            self.paused_until = now + PAUSE;
-        }
         self.lost = None;
-        self.last_agreed = Some(Now { instant: now, wall });
-        self.time = if now < self.paused_until {
-            NetworkTime::Jumped
-        } else if is_alone {
-            NetworkTime::Own
-        } else {
-            NetworkTime::Agreed(Now { instant: now, wall })
-        };
+        let time = Now { instant: now, wall };
+        if let Some(doubt) = self.doubts.judge(time, &poll, keepers.has_peers) {
+            self.time = NetworkTime::Doubted(doubt);
+            return;
+        }
+        self.last_agreed = Some(time);
+        let is_alone = keepers.voters.iter().all(|voter| *voter == self.me);
+        self.time = if is_alone { NetworkTime::Own } else { NetworkTime::Agreed(time) };
+    }
+
+    /// The operator says that it is `stated` now. Ends all doubt if the voters have that time, and returns whether
+    /// there was any.
+    pub(crate) fn confirm(&mut self, stated: WallTime, keepers: &Timekeepers) -> Result<bool, ConfirmTimeError> {
+        self.evaluate(keepers);
+        let present = self.poll(keepers, &BTreeSet::new());
+        let time = self.time_of(&keepers.voters).filter(|time| present.supports(*time)).ok_or(ConfirmTimeError::NoAgreement)?;
+        if time.0.abs_diff(stated.0) > AGREEMENT {
+            return Err(ConfirmTimeError::OtherTime(time));
+        }
+        let was_doubted = matches!(self.time, NetworkTime::Doubted(_));
+        if was_doubted {
+            self.doubts.clear();
+            self.evaluate(keepers);
+        }
+        Ok(was_doubted)
+    }
+
+    /// The time on which a majority of the voters agrees.
+    fn time_of(&self, voters: &BTreeSet<NodeId>) -> Option<WallTime> {
+        if voters.is_empty() {
+            return Some(self.own.wall);
+        }
+        agreed_time(voters.iter().filter_map(|voter| self.reading_of(*voter)).collect(), voters.len() / 2 + 1)
+    }
+
+    /// The clocks of the voters, of `parties`, and of those observers that have shown theirs.
+    fn poll(&self, keepers: &Timekeepers, parties: &BTreeSet<NodeId>) -> Poll {
+        let observers = keepers.observers.iter().filter(|node| self.reading_of(**node).is_some());
+        let nodes = keepers.voters.iter().chain(parties).chain(observers);
+        Poll(nodes.map(|node| (*node, self.reading_of(*node))).collect())
     }
 
     /// Whether to ask a voter for its time now. If so, it counts as asked.
@@ -178,6 +212,7 @@ fn agreed_time(mut clocks: Vec<WallTime>, majority: usize) -> Option<WallTime> {
 mod tests {
     use super::*;
     use crate::model::object::lock::DAY;
+    use crate::model::time::Doubt;
 
     const START: u64 = 1000 * DAY;
 
@@ -190,10 +225,15 @@ mod tests {
         Now { instant: Instant(seconds * 1_000_000), wall: WallTime(START + seconds * 1000 + ahead) }
     }
 
+    /// The timekeepers of node 0 in a network of so many voters.
+    fn keepers(voters: u8) -> Timekeepers {
+        Timekeepers { voters: (0..voters).map(id).collect(), observers: BTreeSet::from([id(0)]), has_peers: voters > 1 }
+    }
+
     /// Lets time pass at node 0, and returns its verdict if the first `voters` nodes vote.
     fn time_at(clocks: &mut Clocks, own: Now, voters: u8) -> NetworkTime {
         clocks.on_own_reading(own);
-        clocks.evaluate(&(0..voters).map(id).collect());
+        clocks.evaluate(&keepers(voters));
         clocks.time()
     }
 
@@ -211,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_clock_jumps_keeps_the_old_time_until_it_has_measured_again() {
-        let mut clocks = Clocks::new(id(0), at(0, 0));
+        let mut clocks = Clocks::new(id(0), at(0, 0), TimeMemory::default());
         assert_eq!(time_at(&mut clocks, at(0, 0), 3), NetworkTime::Measuring(None));
         clocks.on_reading(id(1), at(0, 0).wall);
         assert_eq!(time_at(&mut clocks, at(0, 0), 3), NetworkTime::Agreed(at(0, 0)));
@@ -229,7 +269,7 @@ mod tests {
 
     #[test]
     fn without_answers_the_time_is_unknown_after_a_short_wait_and_old_readings_do_not_count() {
-        let mut clocks = Clocks::new(id(0), at(0, 0));
+        let mut clocks = Clocks::new(id(0), at(0, 0), TimeMemory::default());
         time_at(&mut clocks, at(0, 0), 3);
         assert_eq!(time_at(&mut clocks, at(MEASURING.as_secs(), 0), 3), NetworkTime::Unknown);
         clocks.on_reading(id(1), at(MEASURING.as_secs(), 0).wall);
@@ -238,13 +278,81 @@ mod tests {
         assert!(matches!(time_at(&mut clocks, at(2 * MAX_AGE.as_secs(), 0), 3), NetworkTime::Measuring(_)));
     }
 
-    #[test]
-    fn the_time_of_a_single_voter_is_not_relied_on_for_an_hour_after_a_jump() {
-        let mut clocks = Clocks::new(id(0), at(0, 0));
+    /// Node 0 after a crash, with the memory that it has stored.
+    fn restarted(mut clocks: Clocks, own: Now) -> Clocks {
+        Clocks::new(id(0), own, clocks.doubts.store())
+    }
+
+    /// A node without peers that has relied on its clock.
+    fn single() -> Clocks {
+        let mut clocks = Clocks::new(id(0), at(0, 0), TimeMemory::default());
         assert_eq!(time_at(&mut clocks, at(0, 0), 1), NetworkTime::Own);
+        clocks
+    }
+
+    #[test]
+    fn a_node_without_peers_accepts_a_small_jump_after_an_hour_of_running_time() {
+        let mut clocks = single();
         assert_eq!(time_at(&mut clocks, at(1, AGREEMENT), 1), NetworkTime::Own, "a small correction is no jump");
-        assert_eq!(time_at(&mut clocks, at(2, DAY), 1), NetworkTime::Jumped);
-        assert_eq!(time_at(&mut clocks, at(3601, DAY), 1), NetworkTime::Jumped);
-        assert_eq!(time_at(&mut clocks, at(3602, DAY), 1), NetworkTime::Own);
+        assert_eq!(time_at(&mut clocks, at(2, DAY / 2), 1), NetworkTime::Doubted(Doubt::SmallJump));
+        let mut clocks = restarted(clocks, at(10_000, DAY / 2));
+        assert_eq!(time_at(&mut clocks, at(13_599, DAY / 2), 1), NetworkTime::Doubted(Doubt::SmallJump));
+        assert_eq!(time_at(&mut clocks, at(13_600, DAY / 2), 1), NetworkTime::Own);
+    }
+
+    #[test]
+    fn jumps_that_add_up_to_a_day_are_doubted_until_the_clock_is_set_back() {
+        let mut clocks = single();
+        time_at(&mut clocks, at(1, DAY / 2), 1);
+        for seconds in [2, 1_000_000] {
+            assert_eq!(time_at(&mut clocks, at(seconds, DAY), 1), NetworkTime::Doubted(Doubt::Jump));
+        }
+        assert_eq!(time_at(&mut clocks, at(1_000_001, 0), 1), NetworkTime::Own);
+    }
+
+    #[test]
+    fn a_node_whose_peers_are_down_accepts_no_jump_by_waiting() {
+        let mut clocks = single();
+        for seconds in [1, 1_000_000] {
+            clocks.on_own_reading(at(seconds, DAY / 2));
+            clocks.evaluate(&Timekeepers { has_peers: true, ..keepers(1) });
+            assert_eq!(clocks.time(), NetworkTime::Doubted(Doubt::Jump));
+        }
+    }
+
+    #[test]
+    fn at_a_start_a_gap_of_a_day_and_a_step_back_count_as_jumps() {
+        for (wall, expected) in [
+            (START + DAY - 1, NetworkTime::Own),
+            (START + DAY, NetworkTime::Doubted(Doubt::Jump)),
+            (START - DAY / 2, NetworkTime::Doubted(Doubt::SmallJump)),
+        ] {
+            let own = Now { instant: Instant(0), wall: WallTime(wall) };
+            assert_eq!(time_at(&mut restarted(single(), own), own, 1), expected);
+        }
+    }
+
+    #[test]
+    fn two_wrong_clocks_of_five_do_not_become_a_majority_when_voters_leave() {
+        let mut clocks = Clocks::new(id(0), at(0, DAY), TimeMemory::default());
+        for (node, ahead) in [(1, DAY), (2, 0), (3, 0), (4, 0)] {
+            clocks.on_reading(id(node), at(0, ahead).wall);
+        }
+        assert_eq!(time_at(&mut clocks, at(0, DAY), 5), NetworkTime::Agreed(at(0, 0)));
+        assert_eq!(time_at(&mut clocks, at(1, DAY), 3), NetworkTime::Doubted(Doubt::Dispute));
+        let mut clocks = restarted(clocks, at(2, DAY));
+        clocks.on_reading(id(1), at(2, DAY).wall);
+        assert_eq!(time_at(&mut clocks, at(2, DAY), 2), NetworkTime::Doubted(Doubt::Dispute));
+    }
+
+    #[test]
+    fn the_operator_can_confirm_only_a_time_that_the_voters_have() {
+        let mut clocks = single();
+        clocks.on_reading(id(1), at(0, DAY).wall);
+        assert_eq!(clocks.confirm(at(0, 0).wall, &keepers(2)), Err(ConfirmTimeError::NoAgreement));
+        assert_eq!(clocks.confirm(at(0, DAY).wall, &keepers(1)), Err(ConfirmTimeError::OtherTime(at(0, 0).wall)));
+        assert_eq!(clocks.time(), NetworkTime::Doubted(Doubt::Dispute));
+        assert_eq!(clocks.confirm(at(0, 0).wall, &keepers(1)), Ok(true));
+        assert_eq!(clocks.time(), NetworkTime::Own);
     }
 }

@@ -53,6 +53,7 @@ impl<S: Store> Node<S> {
             Command::AdoptLog(id) => self.on_adopt(now, call, id, out),
             Command::Forget(id) => self.on_forget(now, call, id, out),
             Command::Expel(id, expulsion) => self.on_expel(now, call, id, expulsion, out),
+            Command::ConfirmTime(time) => self.on_confirm_time(call, time, out),
             Command::Conclude => self.on_conclude(now, call, out),
             Command::Leave => self.on_leave(call, out),
         }

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::io::Outbox;
+use crate::calls::ClientCall;
+use crate::io::{Outbox, Output, Persist, Reply};
+use crate::membership::clocks::Timekeepers;
 use crate::model::ids::NodeId;
 use crate::model::owner::OwnerId;
-use crate::model::time::{NetworkTime, Now};
-use crate::node::{Node, Purpose};
+use crate::model::time::{NetworkTime, Now, WallTime};
+use crate::node::{After, Node, Purpose};
 use crate::store::Store;
 use crate::wire::{LastVoteRequest, Request};
 
@@ -31,28 +33,64 @@ impl<S: Store> Node<S> {
         self.clocks.on_own_reading(own);
         let epoch = self.log.founding().map(|founding| (founding.id, self.log.voters().number));
         if std::mem::replace(&mut self.timed_epoch, epoch) != epoch || self.clocks.is_due() {
-            let voters = self.timekeepers();
-            self.clocks.evaluate(&voters);
-            self.ask_for_time(&voters, out);
+            let keepers = self.timekeepers();
+            self.clocks.evaluate(&keepers);
+            self.ask_for_time(&(&keepers.voters | self.clocks.doubts.parties()), out);
+            if self.clocks.doubts.must_be_stored() && self.renounced.is_none() {
+                self.persist_time(After::default(), out);
+            }
         }
         self.clocks.time().correct(own)
     }
 
-    /// The voters that are not known to belong to a guest.
-    fn timekeepers(&self) -> BTreeSet<NodeId> {
-        let is_founders = |id: &NodeId| self.membership.owner_of(*id).is_none_or(|owner| owner == OwnerId::FOUNDER);
-        let voters = self.log.founding().into_iter().flat_map(|_| &self.log.voters().voters);
-        voters.copied().filter(is_founders).collect()
+    /// Adds the node's first time to a persist in `out`. A node that has stored nothing has nothing that could expire,
+    /// so that time needs no write of its own.
+    pub(super) fn attach_first_time(&mut self, out: &mut Outbox) {
+        for output in out.iter_mut().rev() {
+            if let Output::Persist(persist) = output
+                && self.clocks.doubts.has_first_time()
+            {
+                persist.time = Some(Box::new(self.clocks.doubts.store()));
+            }
+        }
     }
 
-    /// Asks the voters whose clocks no exchange has shown lately. Every release answers a barrier with its time.
-    fn ask_for_time(&mut self, voters: &BTreeSet<NodeId>, out: &mut Outbox) {
+    pub(super) fn on_confirm_time(&mut self, call: ClientCall, stated: WallTime, out: &mut Outbox) {
+        let result = self.clocks.confirm(stated, &self.timekeepers());
+        if result.is_ok() {
+            self.persist_time(After { replies: vec![(call, Reply::ConfirmTime(result))], ..After::default() }, out);
+        } else {
+            out.push(Output::Reply(call, Reply::ConfirmTime(result)));
+        }
+    }
+
+    fn persist_time(&mut self, after: After, out: &mut Outbox) {
+        let time = Some(Box::new(self.clocks.doubts.store()));
+        self.persist(Persist { time, ..Persist::default() }, after, out);
+    }
+
+    /// The nodes whose clocks count. No other node that is known to belong to a guest is among them.
+    fn timekeepers(&self) -> Timekeepers {
+        let is_founders = |id: &NodeId| self.membership.owner_of(*id).is_none_or(|owner| owner == OwnerId::FOUNDER);
+        let voters = self.log.founding().into_iter().flat_map(|_| &self.log.voters().voters);
+        let voters: BTreeSet<NodeId> = voters.copied().filter(is_founders).collect();
+        let peers = || self.membership.others().map(|(member, _)| member.id).filter(is_founders);
+        let observers = match voters.len() {
+            0 => BTreeSet::from([self.id()]),
+            1 => peers().filter(|id| self.membership.is_live(*id)).chain([self.id()]).collect(),
+            _ => BTreeSet::new(),
+        };
+        Timekeepers { voters, observers, has_peers: peers().any(|id| self.may_return(id)) }
+    }
+
+    /// Asks those of the nodes whose clocks no exchange has shown lately. Every release answers a barrier with its time.
+    fn ask_for_time(&mut self, nodes: &BTreeSet<NodeId>, out: &mut Outbox) {
         let Some(log) = self.log.founding().filter(|_| !self.leaving).map(|founding| founding.id) else { return };
-        for &voter in voters {
-            if let Some(target) = self.membership.target(voter).filter(|_| self.membership.is_live(voter) && self.membership.has_met(voter))
-                && self.clocks.is_to_ask(voter)
+        for &node in nodes {
+            if let Some(target) = self.membership.target(node).filter(|_| self.membership.is_live(node) && self.membership.has_met(node))
+                && self.clocks.is_to_ask(node)
             {
-                self.call(target, Request::Barrier(LastVoteRequest { log }), Purpose::Time(voter), out);
+                self.call(target, Request::Barrier(LastVoteRequest { log }), Purpose::Time(node), out);
             }
         }
     }

@@ -18,6 +18,7 @@ use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::record::floors::{Floor, Floors};
 use crate::model::stamp::Stamp;
+use crate::model::time::TimeMemory;
 use crate::store::{Missing, Store};
 
 /// A map of records, empty at first, with either no payload or every payload. A clone is the same store. It
@@ -135,6 +136,10 @@ impl Store for MemoryStore {
 
     fn is_behind(&self) -> bool {
         false
+    }
+
+    fn time_memory(&self) -> Result<TimeMemory, StoreError> {
+        Ok(TimeMemory::default())
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {

@@ -287,9 +287,10 @@ impl Core {
 /// Logs the changes of the network's time that an operator should know of.
 fn log_time(before: NetworkTime, after: NetworkTime) {
     match (before, after) {
-        (_, NetworkTime::Jumped) => {
-            tracing::warn!("the clock of the only voter has jumped; nothing expires and no retention ends for an hour")
+        (_, NetworkTime::Doubted(doubt)) => {
+            tracing::warn!(?doubt, "the time is in doubt, so nothing expires and no retention ends; run `gossip-cdn doctor`");
         }
+        (NetworkTime::Doubted(_), NetworkTime::Own | NetworkTime::Agreed(_)) => tracing::info!("the time is no longer in doubt"),
         (_, NetworkTime::Unknown) => {
             tracing::info!("no majority of the voters is known to agree on the time; nothing expires, and no retention begins or ends");
         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{
-    AdoptError, Barrier, CallError, Counting, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said, Say, SayError,
-    Status, Unavailable, Write, WriteError, Written,
+    AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said,
+    Say, SayError, Status, Unavailable, Write, WriteError, Written,
 };
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::log::message::{self, MessageId};
@@ -120,6 +120,14 @@ impl Handle {
     pub fn reached_time(&self) -> Option<WallTime> {
         let (time, own) = self.network_time();
         time.reached(own)
+    }
+
+    /// Ends this node's doubt about the time, if the voters have that time. Returns whether there was a doubt.
+    pub async fn confirm_time(&self, time: WallTime) -> Result<bool, ConfirmTimeError> {
+        match self.command(Command::ConfirmTime(time)).await {
+            Ok(Reply::ConfirmTime(result)) => result,
+            Ok(_) | Err(Stopped) => Err(ConfirmTimeError::Stopped),
+        }
     }
 
     /// Whether the network accepts this node. If it does, this costs no message.

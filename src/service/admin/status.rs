@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::io::{Counters, LogStatus, Status};
 use gossip_cdn_protocol::log::chain::Fork;
 use gossip_cdn_protocol::log::transaction::{Signal, Transaction};
+use gossip_cdn_protocol::model::time::Doubt;
 use gossip_cdn_protocol::{NetworkTime, NodeId, StoreError, WallTime, wire};
 use gossip_cdn_runtime::gossip::Strangers;
 use gossip_cdn_schema::cache::CacheResponse;
@@ -192,7 +193,9 @@ fn standing(service: &Service, status: &Status) -> Standing {
 fn time(time: NetworkTime, wrong_clocks: &BTreeMap<NodeId, i64>) -> TimeStatus {
     let source = match time {
         NetworkTime::Own => TimeSource::Own,
-        NetworkTime::Jumped => TimeSource::Jumped,
+        NetworkTime::Doubted(Doubt::SmallJump) => TimeSource::Jumped,
+        NetworkTime::Doubted(Doubt::Jump) => TimeSource::Unconfirmed,
+        NetworkTime::Doubted(Doubt::Dispute) => TimeSource::Disputed,
         NetworkTime::Agreed(_) => TimeSource::Network,
         NetworkTime::Measuring(_) => TimeSource::Measuring,
         NetworkTime::Unknown => TimeSource::Unknown,

@@ -117,9 +117,10 @@ impl Buckets {
         Err(Error::Busy(1, "Other requests keep removing this bucket. Try again.".to_owned()))
     }
 
-    /// Refuses a change that would begin a retention while the network's time is unknown.
+    /// Refuses a change that would begin a retention while the network's time is unknown or disputed.
     fn require_time(&self, bucket: &str, change: &Change) -> Result<(), Error> {
-        if self.blobs.driver.network_time().0 != NetworkTime::Unknown {
+        let (time, _) = self.blobs.driver.network_time();
+        if time.may_begin_retention() || matches!(time, NetworkTime::Measuring(_)) {
             return Ok(());
         }
         let has_default = self.bucket(bucket)?.and_then(|bucket| bucket.config.lock?.default_retention).is_some();

@@ -42,13 +42,14 @@ impl Store {
         self.shared.queue.ask(|reply| Request::ForgetDropped(keys, reply)).await
     }
 
-    /// Gives up the dropped objects whose time is over. Runs until its runtime ends.
-    pub async fn watch_dropped(self, wall: fn() -> WallTime) {
+    /// Gives up the dropped objects whose time is over. `reached` gives the time, if it can be relied on. Runs
+    /// until its runtime ends.
+    pub async fn watch_dropped(self, reached: impl Fn() -> Option<WallTime>) {
         for looks in (0..INTERVAL.as_secs() / LOOK.as_secs()).cycle() {
             let is_due = self.shared.usage.lock().dropped > 0;
             if is_due
                 && (looks == 0 || self.needs_room())
-                && let Err(error) = self.expire_dropped(wall()).await
+                && let Err(error) = self.expire_dropped(reached()).await
             {
                 tracing::debug!(%error, "cannot remove dropped objects; trying again later");
             }
@@ -61,11 +62,11 @@ impl Store {
         self.shared.is_nearly_full() || space.room < space.given / 10
     }
 
-    async fn expire_dropped(&self, now: WallTime) -> Result<(), StoreError> {
+    async fn expire_dropped(&self, now: Option<WallTime>) -> Result<(), StoreError> {
         let mut page = self.dropped_page(None, AT_ONCE)?;
         while let Some(&(last, _)) = page.last() {
             let needs_room = self.needs_room();
-            page.retain(|(_, at)| needs_room || now.0.abs_diff(at.0) >= KEPT_FOR);
+            page.retain(|(_, at)| needs_room || now.is_some_and(|now| now.0.abs_diff(at.0) >= KEPT_FOR));
             self.forget_dropped(page.into_iter().map(|(blob, _)| blob).collect()).await?;
             page = self.dropped_page(Some(last), AT_ONCE)?;
         }
@@ -107,8 +108,8 @@ mod tests {
         assert!(has_bytes_after(&fixture, Persist { dropped_at: Some(WallTime(1)), ..persist(&[(blob, &Record::default())]) }).await);
         let fixture = fixture.reopened();
         assert_eq!((fixture.store.blob(blob), fixture.store.usage().live_blobs, fixture.store.damage().indexes), (Ok(None), 0, 0));
-        for (now, is_kept) in [(KEPT_FOR, true), (KEPT_FOR + 1, false)] {
-            fixture.store.expire_dropped(WallTime(now)).await.unwrap();
+        for (now, is_kept) in [(None, true), (Some(KEPT_FOR), true), (Some(KEPT_FOR + 1), false)] {
+            fixture.store.expire_dropped(now.map(WallTime)).await.unwrap();
             assert_eq!(fixture.store.dropped(blob).unwrap().as_ref(), record.winner().filter(|_| is_kept));
             assert_eq!((has_bytes_after(&fixture, Persist::default()).await, fixture.store.usage().dropped), (is_kept, is_kept.into()));
         }

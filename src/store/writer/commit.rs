@@ -178,6 +178,9 @@ impl<'pins> Batch<'pins> {
         if let Some(ledger) = &persist.ledger {
             self.note(tables::LEDGER, &tables::to_json(&[], ledger)?);
         }
+        if let Some(time) = &persist.time {
+            self.note(tables::TIME, &tables::to_json(&[], time)?);
+        }
         if let Some(contacts) = &persist.contacts {
             self.note(tables::CONTACTS, &tables::to_json(&[], contacts)?);
         }

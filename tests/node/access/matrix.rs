@@ -77,6 +77,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /-/disks", "", AdminsAnd("read")),
     ("PUT /-/disks", "", Only("admin-key")),
     ("DELETE /-/disks", "", Only("admin-key")),
+    ("POST /-/confirm-time", "", Only("admin-key")),
     ("POST /-/recover", "", Only("admin-key")),
     ("POST /-/salvage/{id}", "", AdminsAnd("")),
     ("GET /-/dropped", "", AdminsAnd("")),

@@ -97,6 +97,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/-/placement"),
     ("post", "/-/purges"),
     ("post", "/-/recover"),
+    ("post", "/-/confirm-time"),
     ("post", "/-/salvage/{id}"),
     ("get", "/-/dropped"),
     ("post", "/-/sessions"),

@@ -33,6 +33,7 @@ use gossip_cdn_protocol::model::layout::code::{Piece, Shard};
 use gossip_cdn_protocol::model::layout::retention::{self, References};
 use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::record::floors::Floors;
+use gossip_cdn_protocol::model::time::TimeMemory;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId};
 
@@ -127,6 +128,7 @@ pub(crate) struct Platter {
     members: BTreeMap<NodeId, Member>,
     contacts: Vec<String>,
     ledger: Ledger,
+    time: TimeMemory,
     log: MemoryLog,
     /// The pins of undecided writes.
     pinned: BTreeMap<(ContentHash, RequestId), Pin>,
@@ -208,6 +210,9 @@ impl Platter {
                 persist.log.iter().cloned().for_each(|change| self.log.apply(change));
                 pinned_before.into_iter().for_each(|hash| self.settle(hash));
                 self.incarnation = persist.incarnation.unwrap_or(0).max(self.incarnation);
+                if let Some(time) = &persist.time {
+                    self.time.clone_from(time);
+                }
                 if let Some(ledger) = &persist.ledger {
                     self.ledger.clone_from(ledger);
                 }

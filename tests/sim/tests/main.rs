@@ -7,6 +7,7 @@
 
 mod base;
 mod broadcasts;
+mod clocks;
 mod closed;
 mod conditional;
 mod coordinator;

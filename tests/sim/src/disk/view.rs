@@ -16,6 +16,7 @@ use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::floors::{Floor, Floors};
+use gossip_cdn_protocol::model::time::TimeMemory;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, Record, Stamp, Store, StoreError};
 
@@ -36,6 +37,10 @@ impl Store for View {
         let winners = platter.records().filter(|(key, _)| key.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner());
         let mut places = winners.filter_map(|winner| winner.content.place());
         Ok(places.any(|(name, key)| name == bucket && !key.is_empty()))
+    }
+
+    fn time_memory(&self) -> Result<TimeMemory, StoreError> {
+        Ok(self.0.borrow().time.clone())
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {

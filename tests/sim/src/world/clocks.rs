@@ -142,8 +142,19 @@ impl World {
         }
     }
 
+    /// Puts the wall clock of a host so many milliseconds ahead of the true time.
+    pub fn set_clock(&mut self, host: usize, ahead: i64) {
+        self.hosts[host].skew = self.leaped + ahead;
+    }
+
+    /// By how many milliseconds the time that a host relies on is wrong; `None` if it relies on none.
+    pub fn error_of_time(&self, host: usize) -> Option<u64> {
+        let (time, own) = self.time_at(host)?;
+        Some(time.reached(own)?.0.abs_diff(self.true_time(host)))
+    }
+
     /// What a running host knows of the network's time, and what its own clocks show.
-    pub(super) fn time_at(&self, host: usize) -> Option<(NetworkTime, Now)> {
+    pub fn time_at(&self, host: usize) -> Option<(NetworkTime, Now)> {
         Some((self.hosts[host].core.as_ref()?.network_time(), self.hosts[host].now(self.now)))
     }
 

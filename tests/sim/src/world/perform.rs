@@ -208,6 +208,7 @@ impl World {
                 Reply::Replicated(copies) => format!("replicated: {}", copies.is_some()),
                 Reply::Barrier(result) => format!("barrier {result:?}"),
                 Reply::Recover(result) => format!("recovered: {:?}", result.map(|founding| founding.timeline())),
+                Reply::ConfirmTime(result) => format!("time confirmed {result:?}"),
                 Reply::Concluded => "concluded".into(),
                 Reply::Left => "left".into(),
             };
