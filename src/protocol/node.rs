@@ -22,6 +22,7 @@ mod compatibility;
 mod guests;
 mod log;
 mod membership;
+mod missed;
 mod peers;
 mod placement;
 mod reachability;
@@ -45,6 +46,7 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use self::membership::ending;
+pub use self::missed::MissedRestrictions;
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::io::{
@@ -297,6 +299,9 @@ pub struct Node<S> {
     /// Members of another closed network that have called this node while it was the only node of its own.
     foreign_callers: Incidents<()>,
     readiness: readiness::Readiness,
+    missed: MissedRestrictions,
+    /// Whether the disk had no room for records when this core began.
+    has_started_full: bool,
     /// `None` unless this is the first run of a node in a closed network.
     replacement: Option<replacement::Replacement>,
     /// Clients no longer wait for other nodes.
@@ -356,6 +361,8 @@ impl<S: Store> Node<S> {
             placement: Placement::new(config.placement, store.layout()?),
             zoned_layout: None,
             ledger: store.ledger()?,
+            missed: MissedRestrictions::default(),
+            has_started_full: !store.has_room(0),
             clocks: Clocks::new(me.id, now, store.time_memory()?),
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
@@ -525,6 +532,7 @@ impl<S: Store> Node<S> {
             return Err(error);
         }
         self.records.on_persisted(persist_id, &after.keys);
+        self.settle_missed(&after.keys)?;
         self.on_log_persisted(now, persist_id, out)?;
         self.writes.on_persisted(persist_id);
         self.answer_visibility_waits(&after.keys, out)?;

@@ -86,13 +86,13 @@ pub(crate) struct RecordSync {
     exchanged: BTreeSet<NodeId>,
     next_exchange: Instant,
     last_compared: Instant,
-    /// If the disk has no room, records are not compared before this time.
-    next_without_room: Instant,
+    /// When this node last compared records without room on its disk, and how many differences it had found by then.
+    last_without_room: Option<(Instant, u64)>,
 }
 
 impl RecordSync {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { next_exchange: now, next_without_room: now, ..Self::default() }
+        Self { next_exchange: now, ..Self::default() }
     }
 
     /// The next time at which something becomes due. There is always another exchange.

@@ -18,6 +18,7 @@
 //!    not exist, to every principal.
 //! 8. A restored node serves only the admin key and the root key until it has caught up, because it does not know what
 //!    was revoked, deleted or made private after its backup.
+//! 9. A node with a full disk treats nothing as public if it has had no room to store a change of its access.
 //!
 //! | module | contents |
 //! |---|---|
@@ -42,6 +43,7 @@ mod sessions;
 mod throttle;
 mod versions;
 
+use gossip_cdn_protocol::io::Unavailable;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record};
@@ -92,10 +94,27 @@ impl Service {
             self.settings.unfilled.check()?;
         }
         let exposure = self.decide(principal, right, resource)?;
+        if exposure == Exposure::Public && self.settings.is_locked {
+            self.require_current_access(resource)?;
+        }
         if !matches!(principal, Principal::Admin | Principal::AdminSession | Principal::Root | Principal::Everybody) {
             self.settings.unconfirmed.check()?;
         }
         Ok(exposure)
+    }
+
+    /// Fails if this node has missed a change that may have closed the resource to strangers.
+    pub fn require_current_access(&self, resource: Resource<'_>) -> Result<(), Error> {
+        let Some(missed) = self.driver.missed_restrictions() else { return Ok(()) };
+        let affects = |owner, bucket, key| missed.affects(BlobId::of_key(owner, bucket, key));
+        let is_outdated = match resource {
+            Resource::Blob(blob) => missed.affects(blob),
+            Resource::Bucket(bucket) | Resource::PartOf(bucket) => affects(self.buckets.owner, bucket, ""),
+            Resource::Listing(owner, bucket, _) => affects(owner, bucket, ""),
+            Resource::Object(owner, bucket, key) => affects(owner, bucket, "") || affects(owner, bucket, key),
+            Resource::Node | Resource::Membership | Resource::OwnerKey => false,
+        };
+        if is_outdated { Err(Unavailable::DiskFull.into()) } else { Ok(()) }
     }
 
     fn decide(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
@@ -144,8 +163,11 @@ impl Service {
         let resource = Resource::Object(owner, &object.bucket, &object.key);
         let may_see_version = !object.is_archived || principal.require_key().is_ok();
         let has_right = may_see_version && owner == self.buckets.owner && principal.check(Right::Read, resource).is_ok();
-        if has_right || is_public(&self.config_of(owner, &object.bucket)?, object) {
+        if has_right {
             Ok(())
+        } else if is_public(&self.config_of(owner, &object.bucket)?, object) {
+            self.require_current_access(resource)?;
+            self.require_current_access(Resource::Blob(found.blob))
         } else {
             Err(principal.refusal(Right::Read).into())
         }

@@ -18,6 +18,7 @@ use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::metrics;
 use gossip_cdn_server::transport::is_https;
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 
@@ -133,6 +134,7 @@ impl<F: Files> Visit<'_, F> {
         let settings = &self.service.settings;
         // The record may be one from a backup, without a password that was added later.
         settings.unconfirmed.check().and_then(|()| settings.unfilled.check()).map_err(|error| self.files.problem(error))?;
+        self.service.require_current_access(Resource::Bucket(&record.name)).map_err(|error| self.files.problem(error))?;
         if settings.is_exposed && needs_locked_node(&record.settings) {
             return Err(Problem::internal(format_args!("the site {} has origins or restrictions, but this node is open", record.name)));
         }

@@ -137,6 +137,7 @@ impl<S: Store> Node<S> {
 
     /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted member answers.
     pub(super) fn on_reconciled(&mut self, peer: NodeId) {
+        self.end_backlog(peer);
         self.readiness.has_compared_records |= self.membership.trusts(peer);
         if self.log.founding().is_some() && self.log.epoch().voters.contains(&peer) {
             self.readiness.reconciled_with_voter = self.readiness.reconciled_with_voter.or(Some(self.last_persist()));

@@ -97,6 +97,9 @@ impl<S: Store> Node<S> {
         if let Some(time) = theirs.time {
             self.clocks.on_reading(peer, time);
         }
+        if let Some(root) = theirs.root {
+            self.notice_backlog(peer, root);
+        }
         self.check_reachability(now, peer, theirs.unreached, out);
         self.compare_logs(now, peer, theirs.log, out);
         let Some(target) = self.membership.target(peer) else { return };
@@ -224,10 +227,12 @@ impl<S: Store> Node<S> {
         let is_behind = !is_urgent && self.records.store().is_behind();
         let has_room =
             if via == Via::CatchUp { self.records.store().has_room_for_log() } else { self.records.has_room_on_disk(entries.len()) };
+        let is_full = !has_room;
         let (room, has_room, log) = (self.records.room(), has_room && !is_behind, self.log_writer_id());
         // A list must show the state after one slot. So it begins again if versions come before their slots, and
-        // steady writes would starve it. The same holds for the collection of payloads.
-        let waits_for_log = via != Via::CatchUp && self.log.is_complete() && self.writes.needs_order(now.instant);
+        // steady writes would starve it. The same holds for the collection of payloads. A node without room for the
+        // log would wait in vain, and would go on serving what has been deleted.
+        let waits_for_log = via != Via::CatchUp && self.log.is_complete() && !self.log.is_full() && self.writes.needs_order(now.instant);
         let mut changes: Vec<(RecordKey, Record, Record)> = Vec::with_capacity(entries.len().min(room));
         let (mut met, collected) = (BTreeSet::new(), self.seen_below_floors());
         for (key, RecordEntry { id, versions }) in entries {
@@ -242,6 +247,11 @@ impl<S: Store> Node<S> {
             }
             // If the disk is at its reserve, or behind, this node accepts only deletions of blobs that it has.
             if !(has_room || is_tombstone) {
+                let stored = if is_full { self.records.record(key)? } else { Record::default() };
+                if stored.is_live() {
+                    let versions = self.genuine(now, from, id, &stored, belief.filter(self.records.floors(), &stored, versions), out);
+                    self.on_unstored(id, &stored, &versions)?;
+                }
                 continue;
             }
             let before = if present.lacks(key) { Record::default() } else { self.records.record(key)? };

@@ -29,7 +29,9 @@ use crate::wire::{
 
 /// Time between two exchanges that a node begins, jittered by a tenth.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node without room on its disk compares its records with others'.
+/// A node without room on its disk finds the same differences again and again. It rests so long for each of them.
+const REST_PER_DIFFERENCE: Duration = Duration::from_millis(20);
+/// Its longest rest.
 const WITHOUT_ROOM: Duration = Duration::from_secs(30);
 /// After this time a reconciliation with a guest gives way to one with another owner's node.
 const TURN: Duration = Duration::from_secs(2);
@@ -135,7 +137,10 @@ impl RecordSync {
         if self.lingering_guest(cx.members, cx.now).is_some_and(|guest| guest != cx.members.account(peer)) {
             self.end_reconciliation(cx);
         }
-        if self.rests_for_want_of_room(cx) || self.prefers_snapshot(cx, peer, &target, root) {
+        // A node without room could store no snapshot.
+        let is_full = !cx.records.has_room_on_disk(0);
+        let skips = if is_full { self.rests_for_want_of_room(cx) } else { self.prefers_snapshot(cx, peer, &target, root) };
+        if skips {
             return;
         }
         let Some(number) = theirs.sketch else {
@@ -148,15 +153,18 @@ impl RecordSync {
         self.reconciliation.begin(target, root, (number, &theirs.cells), cx.records, cx.now, cx.counters);
     }
 
-    /// Whether to skip comparing records because the disk is at its reserve. Once every [`WITHOUT_ROOM`] the node
-    /// compares them all the same, because others may have deleted something.
+    /// Whether a node whose disk is at its reserve skips this comparison. It must still compare its records, because
+    /// others may have deleted something, or made it private.
     fn rests_for_want_of_room(&mut self, cx: &Context<'_, impl Store>) -> bool {
-        let is_full = !cx.records.has_room_on_disk(0);
-        if is_full && cx.now >= self.next_without_room {
-            self.next_without_room = cx.now + WITHOUT_ROOM;
-            return false;
+        if let Some((began, found_before)) = self.last_without_room {
+            let found = u32::try_from(cx.counters.differences_found - found_before).unwrap_or(u32::MAX);
+            let rest = REST_PER_DIFFERENCE.saturating_mul(found).min(WITHOUT_ROOM);
+            if cx.now < began + rest || self.reconciliation.is_occupied(cx.now) {
+                return true;
+            }
         }
-        is_full
+        self.last_without_room = Some((cx.now, cx.counters.differences_found));
+        false
     }
 
     /// Makes the calls of the reconciliation under way, if this node `may_ask`, and ends it when it is over.

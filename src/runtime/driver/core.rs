@@ -74,6 +74,7 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(node: Node<Store>, clock: Clock, store: &Store, changes: Changes, outlets: Outlets) -> Self {
         outlets.published.routes.update(node.membership());
+        *outlets.published.missed.write() = node.missed_restrictions();
         Self {
             node,
             clock,
@@ -210,7 +211,8 @@ impl Core {
     }
 
     fn publish(&self, outputs: &[Output]) {
-        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, time: _ } = &*self.outlets.published;
+        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, missed, time: _ } =
+            &*self.outlets.published;
         is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         is_accepted.store(self.node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
         is_called.store(self.node.reachability().is_called(), Ordering::Relaxed);
@@ -220,6 +222,10 @@ impl Core {
         }
         needs_no_barrier.store(self.node.needs_no_barrier(), Ordering::SeqCst);
         early_versions.store(self.node.counters().early_versions, Ordering::SeqCst);
+        let restrictions = self.node.missed_restrictions();
+        if !restrictions.is_empty() || !missed.read().is_empty() {
+            *missed.write() = restrictions;
+        }
     }
 
     /// Publishes what the core has made of the clocks at an input, when they showed `own`.

@@ -17,7 +17,7 @@ use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
 use gossip_cdn_protocol::model::layout::{CopyCounts, LayoutChange, LayoutError, PlacementStatus};
-use gossip_cdn_protocol::node::Acceptance;
+use gossip_cdn_protocol::node::{Acceptance, MissedRestrictions};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Ack, Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{
@@ -144,6 +144,12 @@ impl Handle {
             return Ok(None);
         }
         self.look(|node, _| Some(node.reachability())).await
+    }
+
+    /// The changes of access that the store lacks; `None` if there are none.
+    pub fn missed_restrictions(&self) -> Option<MissedRestrictions> {
+        let missed = self.published.missed.read();
+        (!missed.is_empty()).then(|| missed.clone())
     }
 
     /// The routes to hidden members.

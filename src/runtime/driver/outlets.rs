@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::model::time::{NetworkTime, Now, TOLERANCE};
+use gossip_cdn_protocol::node::MissedRestrictions;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -35,6 +36,8 @@ pub(super) struct Published {
     pub(super) needs_no_barrier: AtomicBool,
     /// See [`super::Handle::early_versions`].
     pub(super) early_versions: AtomicU64,
+    /// The changes of access that the store lacks.
+    pub(super) missed: RwLock<MissedRestrictions>,
     /// `None` until the core's first input.
     pub(super) time: RwLock<Option<KnownTime>>,
 }

@@ -13,6 +13,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use tokio::task::spawn_blocking;
 
+use crate::auth::Resource;
 use crate::buckets::Bucket;
 use crate::read::Found;
 use crate::{Error, Service};
@@ -103,8 +104,10 @@ impl Service {
         Ok(self.buckets.bucket(bucket)?.is_some_and(|Bucket { config, .. }| config.has_releases() && !config.access_block().ignore_acls))
     }
 
-    /// The head of a series, as this node knows it; `None` if there is none.
+    /// The head of a series, as this node knows it; `None` if there is none. Fails if the node has had no room for a
+    /// newer head, which may have a password.
     pub async fn site_head(&self, bucket: &str, series: Series) -> Result<Option<Arc<SiteHead>>, Error> {
+        self.require_current_access(Resource::Object(self.buckets.owner, bucket, &series.head()))?;
         let parse = |json: Vec<u8>| serde_json::from_slice(&json).map_err(|error| error.to_string());
         self.load(&self.sites.parsed.heads, bucket, &series.head(), parse).await
     }

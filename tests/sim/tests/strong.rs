@@ -391,3 +391,24 @@ fn nodes_rarely_reconcile_the_versions_that_the_log_is_bringing() {
     }
     assert!((1..=5).contains(&(reconciliations(&world) - before)), "{} in 20 exchanges", reconciliations(&world) - before);
 }
+
+#[test]
+fn a_full_node_knows_that_a_bucket_has_become_private_until_it_has_stored_that() {
+    let mut world = network(Retention::default());
+    let public = STRONG[1].make_with(BucketConfig { public: [String::new()].into(), ..BucketConfig::default() });
+    let settings = world.write_and_wait(0, public).unwrap().unwrap().blob;
+    world.run_for(SECOND);
+    world.fill(2, true);
+    put(&mut world, 0, 0, 1);
+    world.run_for(5 * SECOND);
+    assert!(!world.has_missed_restriction(2, settings));
+    let mut private = STRONG[1].make();
+    private.write.condition.0.clear();
+    write(&mut world, 0, private);
+    world.run_for(3 * SECOND);
+    assert!(world.has_missed_restriction(2, settings));
+    world.fill(2, false);
+    world.run_for(5 * SECOND);
+    assert!(!world.has_missed_restriction(2, settings));
+    assert_eq!(world.failure(), None);
+}

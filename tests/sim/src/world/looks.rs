@@ -9,6 +9,11 @@ use super::World;
 use super::host::Host;
 
 impl World {
+    /// Whether a running host knows that its record of a blob may grant too much access.
+    pub fn has_missed_restriction(&self, host: usize, blob: BlobId) -> bool {
+        self.hosts[host].core.as_ref().is_some_and(|core| core.missed_restrictions().affects(blob))
+    }
+
     /// Why the network is not yet at rest with everything everywhere; `None` when it is.
     pub fn gap(&self) -> Option<String> {
         let running: Vec<&Host> = self.honest().filter(|host| host.generation > 0).collect();
