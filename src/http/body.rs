@@ -1,6 +1,8 @@
 //! Handles request bodies and multipart forms that are truncated, stalled or malformed, by converting each failure to a
 //! service error. Limits the memory and time of bodies that are buffered as a whole.
 
+pub(crate) mod content_md5;
+
 use std::io;
 
 use actix_multipart::MultipartError;
@@ -63,6 +65,9 @@ pub(crate) async fn finish(body: &mut Body, client_timeout: ClientTimeout) -> Re
 
 /// Why a body ended early.
 pub(crate) fn cut(error: PayloadError, client_timeout: ClientTimeout) -> Error {
+    if content_md5::is_mismatch(&error) {
+        return Error::Digest("Content-MD5".to_owned());
+    }
     let stalled = matches!(&error, PayloadError::Io(error) if error.kind() == io::ErrorKind::TimedOut);
     if stalled { Error::BodyStalled(client_timeout) } else { Error::BodyCut(error.to_string()) }
 }

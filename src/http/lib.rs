@@ -290,7 +290,8 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
 /// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for payloads, whose own
 /// `HEAD` reads none.
 pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
-    let mut answer = match examine(request.request()).await {
+    let examined = examine(request.request()).await.and_then(|()| body::content_md5::guard(&mut request));
+    let mut answer = match examined {
         Ok(()) if is_payload(request.path()) || request.extensions().contains::<KeyPath>() => next.call(request).await?,
         Ok(()) => request::head_as_get(request, next).await?,
         Err(error) => {

@@ -40,6 +40,7 @@ use serde::Deserialize;
 
 use crate::auth;
 use crate::auth::may::{May, MayCreate};
+use crate::body::content_md5;
 use crate::errors::refuse_upload;
 use crate::links::base_url_of;
 use crate::syntax::disposition::clean_name;
@@ -354,7 +355,10 @@ async fn files(
         // Browsers send this type for a file whose type they do not know.
         let declared = content_type(field.headers())?.filter(|text| essence(text) != BYTES);
         let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
-        let bytes = (&mut field).map_err(|error| body::bad_form(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
+        let md5 = content_md5::expected(field.headers())?;
+        let bytes = content_md5::verified(&mut field, md5)
+            .map_err(|error| body::bad_form(error, client_timeout))
+            .inspect_ok(|bytes| detector.read(bytes));
         let kept = service
             .blobs
             .receive(service.blobs.target(None, None, options)?, None, Shape::DigestedFile, bytes.map(|chunk| meter.take(chunk?)))

@@ -225,3 +225,14 @@ fn a_guest_has_links_of_its_own() {
     run(at(&guest), &["share", "revoke", link.text().trim()]).expect(0);
     guest.get(path).problem(403);
 }
+
+#[test]
+fn an_upload_by_a_link_must_match_its_content_md5() {
+    let node = filled(Node::locked());
+    let link = run(at(&node), &["share", "app/in/", "--upload", "1MiB"]).expect(0);
+    let path = format!("/app/in/new?{}", link.lines()[0].split_once('?').unwrap().1);
+    let of_abc = [("content-md5", "kAFQmDzST7DWlj99KOF/cg==")];
+    node.put_with(&path, &of_abc, b"abd").problem(400);
+    assert_eq!(keys(&node), ["in/private.txt"]);
+    assert_eq!(node.put_with(&path, &of_abc, b"abc").status, 201);
+}

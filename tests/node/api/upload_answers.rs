@@ -162,3 +162,27 @@ fn a_digest_that_is_met_is_stored_and_one_that_is_not_publishes_nothing() {
         assert_eq!(node.put_with("/a.txt", &[(field, "md5=:AAAA:")], b"bytes").status, 201, "another algorithm is not ours to judge");
     }
 }
+
+#[test]
+fn a_body_that_does_not_match_its_content_md5_writes_nothing() {
+    let node = Node::alone();
+    let of_abc = ("content-md5", "kAFQmDzST7DWlj99KOF/cg==");
+    let file = |bytes| form(&[part(&format!("name=\"f\"; filename=\"a\"\r\nContent-MD5: {}", of_abc.1), bytes)]);
+    for path in ["/a.txt", "/", PATH, "/bucket/key"] {
+        for bytes in [&b"abd"[..], b""] {
+            assert!(node.put_with(path, &[of_abc], bytes).problem(400).contains("Content-MD5"), "{path}");
+        }
+        node.put_with(path, &[("content-md5", "900150983cd24fb0d6963f7d28e17f72")], b"abc").problem(400);
+    }
+    for refused in [
+        node.post_with("/blobs", &[FORM], &file(b"abd")),
+        node.post_with("/blobs", &[FORM, of_abc], &file(b"abc")),
+        node.post_with("/messages", &[of_abc], b"abd"),
+        node.post_with("/members", &[("content-type", "application/json"), of_abc], br#"{"address": "http://127.0.0.1:1"}"#),
+    ] {
+        assert!(refused.problem(400).contains("Content-MD5"), "{}", refused.text());
+    }
+    assert_eq!(node.status()["records"], 0);
+    assert_eq!(node.put_with("/bucket/key", &[of_abc], b"abc").status, 201);
+    assert_eq!(node.post_with("/blobs", &[FORM], &file(b"abc")).status, 201);
+}

@@ -1,0 +1,66 @@
+//! Verifies a body against its `Content-MD5` (RFC 1864).
+//!
+//! The check is part of the body's stream: a body with another digest ends with an error, like one that was cut off.
+//! So it holds for every route that reads a body.
+
+use std::io;
+
+use actix_web::HttpMessage as _;
+use actix_web::dev::{Payload, ServiceRequest};
+use actix_web::error::PayloadError;
+use actix_web::http::header::HeaderMap;
+use actix_web::web::Bytes;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::{Stream, StreamExt as _, stream};
+use gossip_cdn_service::Error;
+use md5::{Digest as _, Md5};
+
+#[derive(Debug, thiserror::Error)]
+#[error("the body does not match the checksum in Content-MD5")]
+struct Mismatch;
+
+/// Makes the body of a request fail at its end, unless it matches the request's `Content-MD5`.
+pub(crate) fn guard(request: &mut ServiceRequest) -> Result<(), Error> {
+    if let Some(digest) = expected(request.headers())? {
+        let payload = verified(request.take_payload(), Some(digest)).boxed_local();
+        request.set_payload(Payload::Stream { payload });
+    }
+    Ok(())
+}
+
+/// The digest in the `Content-MD5` of a request, or of a part of a form.
+pub(crate) fn expected(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Error> {
+    let mut values = headers.get_all("content-md5");
+    let Some(value) = values.next() else { return Ok(None) };
+    let digest = STANDARD.decode(value.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
+    if digest.is_none() || values.next().is_some() {
+        return Err(Error::Invalid("bad-digest", "Content-MD5 must be sent once, as 16 bytes in base64.".to_owned()));
+    }
+    Ok(digest)
+}
+
+/// Passes on the chunks of a body, and adds an error at the end if they do not have the `expected` digest.
+pub(crate) fn verified<E: From<PayloadError>>(
+    mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
+    expected: Option<[u8; 16]>,
+) -> impl Stream<Item = Result<Bytes, E>> + Unpin {
+    let mut hasher = expected.map(|_| Md5::new());
+    stream::poll_fn(move |context| {
+        chunks.poll_next_unpin(context).map(|next| {
+            let Some(chunk) = next else {
+                let found: [u8; 16] = hasher.take()?.finalize().into();
+                return (Some(found) != expected).then(|| Err(PayloadError::Io(io::Error::other(Mismatch)).into()));
+            };
+            if let (Ok(bytes), Some(hasher)) = (&chunk, &mut hasher) {
+                hasher.update(bytes);
+            }
+            Some(chunk)
+        })
+    })
+}
+
+/// Whether this is the error that [`verified`] adds.
+pub(super) fn is_mismatch(error: &PayloadError) -> bool {
+    matches!(error, PayloadError::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<Mismatch>()))
+}
