@@ -20,6 +20,7 @@ use serde_json::json;
 use super::client::{Client, with_query};
 use super::credentials::Staleness;
 use super::error::{CommandError, Tally};
+use super::files::deletion::Consent;
 use super::files::{PAGE, remove};
 use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome, webhooks};
@@ -66,6 +67,9 @@ enum BucketCommand {
         /// Only list the files that would be deleted
         #[arg(long, requires = "recursive")]
         dry_run: bool,
+        /// Do not ask before deleting the files. The command asks only if standard input is a terminal
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -206,16 +210,6 @@ impl KeyRef {
             Ok(_) | Err(_) => CommandError::NotFound(printable(&format!("there is no file or folder {self}"))),
         }
     }
-
-    /// All keys in that folder and below it.
-    pub(super) async fn keys(&self, client: &Client) -> Result<Vec<String>, CommandError> {
-        let mut pages = self.pages(true);
-        let mut keys = Vec::new();
-        while let Some(page) = pages.next(client).await? {
-            keys.extend(page.read.objects.into_iter().map(|object| object.key));
-        }
-        Ok(keys)
-    }
 }
 
 pub(super) fn name(text: &str) -> Result<String, String> {
@@ -297,8 +291,8 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             }
             screen.show(&json!(bucket), &printable(&bucket.url))?;
         }
-        BucketCommand::Rm { bucket, recursive, dry_run, connection } => {
-            remove(screen, &connection.client().await?, bucket, recursive, dry_run).await?
+        BucketCommand::Rm { bucket, recursive, dry_run, yes, connection } => {
+            remove(screen, &connection.client().await?, bucket, recursive, Consent::of_flags(dry_run, yes)).await?
         }
         BucketCommand::Public { target, list, connection } => {
             let bucket = configure(screen, &connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
@@ -435,7 +429,7 @@ pub(crate) fn links(client: &Client, bucket: &BucketResponse, preview: Option<&s
     names.map(|name| printable(&format!("{scheme}://{name}{}/", port.map(|port| format!(":{port}")).unwrap_or_default()))).collect()
 }
 
-async fn remove(screen: &Screen, client: &Client, bucket: String, recursive: bool, dry_run: bool) -> Result<(), CommandError> {
+async fn remove(screen: &Screen, client: &Client, bucket: String, recursive: bool, consent: Consent) -> Result<(), CommandError> {
     let path = format!("/-/buckets/{bucket}");
     if recursive {
         // No file is deleted if the bucket would have to stay, for example because it has a site.
@@ -447,7 +441,7 @@ async fn remove(screen: &Screen, client: &Client, bucket: String, recursive: boo
                  they have expired"
             )));
         }
-        remove::folder(screen, client, &KeyRef { bucket, key: String::new() }, dry_run).await?;
+        remove::folder(screen, client, &KeyRef { bucket, key: String::new() }, consent).await?;
     }
-    if dry_run { Ok(()) } else { client.perform(Method::DELETE, &path).await.map(drop) }
+    if consent == Consent::DryRun { Ok(()) } else { client.perform(Method::DELETE, &path).await.map(drop) }
 }

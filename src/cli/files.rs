@@ -5,6 +5,7 @@
 //! 3. A link to another network never stands for the file of that name in this one.
 
 pub(crate) mod copy;
+pub(crate) mod deletion;
 pub(crate) mod inspect;
 pub(crate) mod list;
 pub(crate) mod remove;
@@ -81,7 +82,7 @@ async fn resolve_here(client: &Client, name: &BlobName) -> Result<BlobRef, Comma
 }
 
 /// Prints what has happened to one file. A reader that has ended, such as `head`, must not stop a change halfway.
-fn announce(screen: &Screen, json: &Value, text: &str) -> Result<(), CommandError> {
+pub(crate) fn announce(screen: &Screen, json: &Value, text: &str) -> Result<(), CommandError> {
     match screen.show(json, text) {
         Err(CommandError::ReaderGone) => Ok(()),
         result => result,

@@ -80,7 +80,7 @@ pub enum ClientCommand {
     #[command(alias = "list", after_help = "Example: gossip-cdn ls photos/2026\n         gossip-cdn ls --name photo --all")]
     Ls(files::list::LsArgs),
     /// Copy a stored file or folder into a bucket; for files on this machine, use `put` and `get`
-    #[command(after_help = "Example: gossip-cdn cp -r photos/2026 archive/2026")]
+    #[command(after_help = "Example: gossip-cdn cp -r photos/2026 archive/")]
     Cp(files::copy::CopyArgs),
     /// Move or rename a stored file or folder; each file is deleted after it was copied
     #[command(after_help = "Example: gossip-cdn mv photos/IMG_1.jpg photos/2026/beach.jpg")]

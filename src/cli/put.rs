@@ -14,7 +14,8 @@ mod folder;
 #[cfg(feature = "thumbnails")]
 mod thumbnail;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ use self::folder::FolderUpload;
 use super::bucket::KeyRef;
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
+use super::files::deletion::Consent;
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, Outcome};
 
@@ -55,9 +57,16 @@ pub struct PutArgs {
     /// and only changed files are sent
     #[arg(long, value_name = "BUCKET[/FOLDER]")]
     to: Option<KeyRef>,
-    /// With --to: afterwards delete the files in that folder of the bucket that were not among the given ones
+    /// With --to: afterwards delete the files in that folder of the bucket that were not among the given ones.
+    /// What was skipped, such as a symbolic link or a hidden file, is not deleted
     #[arg(long, requires = "to")]
     delete: bool,
+    /// With --to: only list what would be uploaded, replaced and deleted
+    #[arg(long, requires = "to")]
+    dry_run: bool,
+    /// Do not ask before --delete deletes files. The command asks only if standard input is a terminal
+    #[arg(long, requires = "delete")]
+    yes: bool,
     /// With --to: send no thumbnails with pictures. Every node stores every thumbnail, at up to 23 KB each
     #[arg(long, requires = "to")]
     no_thumbnails: bool,
@@ -140,7 +149,7 @@ struct UploadOrder {
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
-    let PutArgs { paths, to, delete, no_thumbnails, public, expires, copies, timeout, name, hidden, connection } = arguments;
+    let PutArgs { paths, to, delete, dry_run, yes, no_thumbnails, public, expires, copies, timeout, name, hidden, connection } = arguments;
     if name.is_some() && (paths.len() != 1 || paths[0].is_dir()) {
         return Err(CommandError::Usage("--name works with exactly one file".into()));
     }
@@ -154,12 +163,14 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
     let has_thumbnails = to.is_some() && !no_thumbnails;
     let order = UploadOrder { to, is_public: public, has_thumbnails, expires, copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
     let hidden_ones = Cell::new(0);
+    let skipped = RefCell::new(BTreeSet::new());
     let wanted = |entry: &DirEntry| {
         let (kind, is_hidden) = (entry.file_type(), !hidden && is_hidden(entry));
         hidden_ones.set(hidden_ones.get() + u64::from(is_hidden));
         // Links are not followed: they may lead out of the folder, or in circles.
         let is_special = !kind.is_file() && !kind.is_dir();
         if is_special && !is_hidden {
+            skipped.borrow_mut().insert(path_below_root(entry));
             let what = if kind.is_symlink() { "a symbolic link" } else { "not a regular file" };
             screen.note(&format!("skipped {}, which is {what}", printable(&entry.path().to_string_lossy())));
         }
@@ -170,7 +181,9 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         None => upload_each(screen, &client, &order, sources).await?,
         Some(to) => {
             let (sources, is_one_file) = (sources.collect::<Result<_, _>>()?, paths.len() == 1 && !paths[0].is_dir());
-            FolderUpload { to, sources, is_one_file, deletes: delete, has_hidden: hidden }.run(screen, &client, &order).await?
+            let consent = Consent::of_flags(dry_run, yes);
+            let upload = FolderUpload { to, sources, skipped: skipped.take(), is_one_file, deletes: delete, has_hidden: hidden, consent };
+            upload.run(screen, &client, &order).await?
         }
     };
     if hidden_ones.get() > 0 {
@@ -244,14 +257,18 @@ fn sources<'a>(
         let name = name.map(Into::into).or_else(|| path.file_name().map(|name| name.to_string_lossy().into_owned()));
         return Box::new(std::iter::once(file_source(path, name.clone(), name)));
     }
-    let entries = WalkDir::new(path).sort_by_file_name().into_iter().filter_entry(wanted);
+    let entries = WalkDir::new(path).min_depth(1).sort_by_file_name().into_iter().filter_entry(wanted);
     let files = entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.file_type().is_dir()));
-    let folder = path.to_owned();
-    Box::new(files.map(move |entry| {
+    Box::new(files.map(|entry| {
         let entry = entry.map_err(|error| CommandError::Failed(format!("cannot read the folder: {error}")))?;
-        let below = entry.path().strip_prefix(&folder).ok().map(|below| below.to_string_lossy().into_owned());
-        file_source(entry.path(), Some(entry.file_name().to_string_lossy().into_owned()), below)
+        file_source(entry.path(), Some(entry.file_name().to_string_lossy().into_owned()), Some(path_below_root(&entry)))
     }))
+}
+
+/// The path of an entry below the folder that the user has named.
+fn path_below_root(entry: &DirEntry) -> String {
+    let above = entry.path().iter().count() - entry.depth();
+    PathBuf::from_iter(entry.path().iter().skip(above)).to_string_lossy().into_owned()
 }
 
 fn file_source(path: &Path, name: Option<String>, below: Option<String>) -> Result<UploadSource, CommandError> {

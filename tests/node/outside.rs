@@ -9,4 +9,5 @@ mod programs;
 mod remote_backup;
 mod remote_tier;
 mod slow_disk;
+mod terminal;
 mod thumbnails;

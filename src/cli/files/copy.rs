@@ -6,6 +6,7 @@
 //!    An equal file counts as its copy only if that is newer. Otherwise `mv a b` and `mv b a` could delete both.
 //! 3. No copy lands among the files that are being copied.
 //! 4. A copy keeps the ACL `private`. Only a move within a bucket also keeps `public-read`.
+//! 5. A folder goes into another folder under its own name, as a file does. Only `--merge` mixes the files of two.
 
 use awc::http::{Method, StatusCode, header};
 use awc::{ClientRequest, ClientResponse};
@@ -32,11 +33,15 @@ use crate::{Connection, Outcome};
 pub struct CopyArgs {
     /// BUCKET/PATH of a file or folder, or the id or link of a file
     source: Operand,
-    /// The new BUCKET/PATH. A file keeps its name if this is a bucket or a folder, or ends in /
+    /// The new BUCKET/PATH. A file or folder keeps its name if this is a bucket or a folder, or ends in /
     destination: KeyRef,
     /// Take all files in a folder; they keep their paths below it
     #[arg(short, long)]
     recursive: bool,
+    /// With -r: put the folder's files directly into the destination, even if that exists. Use it to resume a command
+    /// that was interrupted
+    #[arg(short = 'T', long, requires = "recursive")]
+    merge: bool,
     /// Replace files that have other content
     #[arg(short, long)]
     force: bool,
@@ -78,12 +83,24 @@ struct Copier<'a> {
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Originals) -> Outcome {
-    let CopyArgs { source, destination, recursive, force, dry_run, connection } = arguments;
+    let CopyArgs { source, destination, recursive, merge, force, dry_run, connection } = arguments;
     let copier = Copier { screen, client: connection.client().await?, originals, force, dry_run };
-    let destination = look_up(&copier.client, destination).await?;
+    let destination = look_up(&copier.client, destination, recursive && force && !merge).await?;
     let steps = match &source {
         Operand::Blob(name) => plan_blob(&copier.client, name, &destination).await?,
-        Operand::Path(path) if recursive => plan_folder(&copier.client, path, &destination).await?,
+        Operand::Path(path) if recursive => {
+            let target = if merge { destination.clone() } else { place_folder(&destination, path) };
+            let steps = plan_folder(&copier.client, path, &target).await?;
+            if steps.is_empty() && !path.key.is_empty() {
+                plan_file(&copier.client, path, &destination).await?
+            } else {
+                // The first copy makes a new destination a folder, so the same command would then go inside it.
+                let is_new = !merge && !is_folder(&destination.key);
+                let advice = if is_new { "; if this is interrupted, run it again with --merge" } else { "" };
+                screen.note(&printable(&format!("the files go to {}/{}{advice}", target.bucket, target.prefix())));
+                steps
+            }
+        }
         Operand::Path(path) => plan_file(&copier.client, path, &destination).await?,
     };
     let mut results = stream::iter(&steps).map(|step| copier.perform(step)).buffer_unordered(AT_ONCE);
@@ -98,10 +115,15 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
     end.map(|()| tally)
 }
 
-/// Adds the slash to a destination that is a folder already. Fails if its bucket does not exist.
-async fn look_up(client: &Client, destination: KeyRef) -> Result<KeyRef, CommandError> {
+/// Adds the slash to a destination that is a folder already. Fails if its bucket does not exist, or if the command
+/// `must_know` whether it is a folder, and may not list it.
+async fn look_up(client: &Client, destination: KeyRef, must_know: bool) -> Result<KeyRef, CommandError> {
     match destination.pages(true).next(client).await {
         Ok(Some(page)) if !page.read.objects.is_empty() => Ok(KeyRef { key: destination.prefix(), ..destination }),
+        Err(CommandError::Denied(_)) if must_know && !is_folder(&destination.key) => Err(CommandError::Usage(printable(&format!(
+            "this key cannot see whether {destination} is a folder whose files --force would replace; add a slash to go inside it, \
+             or --merge"
+        )))),
         Ok(_) | Err(CommandError::Denied(_)) => Ok(destination),
         Err(error) => Err(error.about(&destination.bucket)),
     }
@@ -114,6 +136,17 @@ fn place(destination: &KeyRef, name: &str) -> Result<KeyRef, CommandError> {
         return Err(CommandError::Usage("this file has no name, so add one to the destination".into()));
     }
     Ok(KeyRef { bucket: destination.bucket.clone(), key })
+}
+
+/// The folder that gets the files of `source`. A whole bucket keeps its keys if it goes to another bucket.
+fn place_folder(destination: &KeyRef, source: &KeyRef) -> KeyRef {
+    let are_buckets = source.key.is_empty() && destination.key.is_empty();
+    if are_buckets || !is_folder(&destination.key) {
+        return destination.clone();
+    }
+    let path = source.to_string();
+    let name = base_name(path.trim_end_matches('/'));
+    KeyRef { bucket: destination.bucket.clone(), key: format!("{}{name}/", destination.key) }
 }
 
 /// The steps for the files of a list. `to` says where each key goes.
@@ -143,9 +176,6 @@ async fn plan_folder(client: &Client, folder: &KeyRef, destination: &KeyRef) -> 
         |key: &str| KeyRef { bucket: destination.bucket.clone(), key: destination.prefix() + key.strip_prefix(&prefix).unwrap_or(key) };
     while let Some(page) = pages.next(client).await? {
         steps.extend(steps_of(page.read, to));
-    }
-    if steps.is_empty() && !folder.key.is_empty() {
-        return plan_file(client, folder, destination).await;
     }
     if let Some(step) = steps.iter().find(|step| step.to.bucket == folder.bucket && step.to.key.starts_with(&prefix)) {
         return Err(CommandError::Usage(printable(&format!("{} would be inside {folder} again; choose another destination", step.to))));

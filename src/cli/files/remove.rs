@@ -4,12 +4,11 @@ use std::fmt::Display;
 
 use awc::http::Method;
 use clap::Args;
-use futures_util::future::join_all;
-use gossip_cdn_schema::buckets::ObjectResponse;
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::json;
 
-use super::{AT_ONCE, Amount, Operand, announce, resolve_here};
+use super::deletion::{Consent, Deletion};
+use super::{Operand, announce, resolve_here};
 use crate::address::BlobRef;
 use crate::bucket::KeyRef;
 use crate::client::Client;
@@ -29,19 +28,23 @@ pub struct RmArgs {
     /// Only list what would be deleted
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before deleting a folder. The command asks only if standard input is a terminal
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
-pub(crate) async fn run(screen: &Screen, RmArgs { operands, recursive, dry_run, connection }: RmArgs) -> Outcome {
+pub(crate) async fn run(screen: &Screen, RmArgs { operands, recursive, dry_run, yes, connection }: RmArgs) -> Outcome {
     let (client, mut tally) = (connection.client().await?, Tally::default());
     for operand in &operands {
-        tally.go_on(screen, remove(screen, &client, operand, recursive, dry_run).await)?;
+        tally.go_on(screen, remove(screen, &client, operand, recursive, Consent::of_flags(dry_run, yes)).await)?;
     }
     Ok(tally)
 }
 
-async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: bool, dry_run: bool) -> Result<(), CommandError> {
+async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: bool, consent: Consent) -> Result<(), CommandError> {
+    let dry_run = consent == Consent::DryRun;
     let path = match operand {
         Operand::Path(path) => path,
         Operand::Blob(name) => {
@@ -55,7 +58,7 @@ async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: 
     };
     if recursive {
         path.refuse_ambiguity(client).await?;
-        if folder(screen, client, path, dry_run).await? > 0 || path.key.is_empty() {
+        if folder(screen, client, path, consent).await? > 0 || path.key.is_empty() {
             return Ok(());
         }
     }
@@ -81,32 +84,9 @@ fn report(screen: &Screen, file: &impl Display, dry_run: bool) -> Result<(), Com
 }
 
 /// Deletes the files in a folder, and returns their number. The first error stops it.
-pub(crate) async fn folder(screen: &Screen, client: &Client, folder: &KeyRef, dry_run: bool) -> Result<u64, CommandError> {
-    let (mut pages, mut deleted, mut keeps_versions) = (folder.pages(true), Amount::default(), false);
-    let delete_one = async |object: &ObjectResponse| {
-        let path = KeyRef { bucket: folder.bucket.clone(), key: object.key.clone() };
-        match if dry_run { Ok(()) } else { delete_key(client, &path).await } {
-            Ok(()) | Err(CommandError::NotFound(_)) => report(screen, &path, dry_run).map(|()| object.size),
-            Err(error) => Err(error),
-        }
-    };
-    let delete_all = async {
-        while let Some(page) = pages.next(client).await? {
-            keeps_versions = page.read.bucket.keep_versions != "off";
-            for objects in page.read.objects.chunks(AT_ONCE) {
-                let results = join_all(objects.iter().map(&delete_one)).await;
-                results.iter().flatten().for_each(|size| deleted.add(*size));
-                results.into_iter().try_for_each(|result| result.map(drop))?;
-            }
-        }
-        Ok(())
-    };
-    let result = delete_all.await;
-    if deleted.files > 0 {
-        let ending = if keeps_versions { "; the bucket keeps their versions, so this frees no space yet" } else { "" };
-        screen.note(&printable(&format!("{} {deleted} in {folder}{ending}", if dry_run { "would delete" } else { "deleted" })));
-    }
-    result.map(|()| deleted.files)
+pub(crate) async fn folder(screen: &Screen, client: &Client, folder: &KeyRef, consent: Consent) -> Result<u64, CommandError> {
+    let deletion = Deletion::prepare(screen, client, folder, consent, |_| true).await?;
+    deletion.perform(screen, client, |file| report(screen, file, consent == Consent::DryRun)).await
 }
 
 /// Deletes these ids below a path of the API.

@@ -5,6 +5,7 @@
 //! 3. Pages are sent after all other files, and `--delete` deletes last. So no page of a live site names a file that is
 //!    not there yet.
 //! 4. The first error stops the command. Running it again uploads the remaining files.
+//! 5. `--delete` deletes only what was seen to be absent here. So it keeps the files at and below a skipped path.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_client::get::part::hash_of;
 use gossip_cdn_client::get::{describe, holds};
 use gossip_cdn_client::publish::is_hidden_name;
-use gossip_cdn_schema::buckets::ObjectResponse;
+use gossip_cdn_schema::buckets::{BucketResponse, ObjectResponse};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::is_page;
 use serde_json::json;
@@ -23,6 +24,8 @@ use crate::Outcome;
 use crate::bucket::{self, KeyRef};
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
+use crate::files::announce;
+use crate::files::deletion::{Consent, Deletion};
 use crate::screen::{Screen, printable};
 
 /// The files that a bucket has already, by their paths in the folder.
@@ -32,12 +35,15 @@ type Present = BTreeMap<String, ObjectResponse>;
 pub(super) struct FolderUpload<'a> {
     pub(super) to: &'a KeyRef,
     pub(super) sources: Vec<UploadSource>,
+    /// The paths in the folder that are neither files nor folders, such as symbolic links.
+    pub(super) skipped: BTreeSet<String>,
     /// The user named one file, and gets its link instead of the folder's.
     pub(super) is_one_file: bool,
     /// Whether to delete the other files in the folder.
     pub(super) deletes: bool,
     /// Whether hidden files were wanted. If not, none is deleted either.
     pub(super) has_hidden: bool,
+    pub(super) consent: Consent,
 }
 
 impl FolderUpload<'_> {
@@ -46,16 +52,21 @@ impl FolderUpload<'_> {
         if self.deletes && (self.is_one_file || paths.is_empty()) {
             return Err(CommandError::Usage("--delete needs a folder with at least one file; `gossip-cdn rm -r` deletes all".into()));
         }
-        let mut bucket = bucket::make(client, name, None).await?;
-        if bucket.site {
-            return Err(CommandError::Conflict(format!("{name} is a site with releases; use `gossip-cdn publish FOLDER {name}`")));
+        if self.consent == Consent::DryRun {
+            return self.dry_run(screen, client, order, &paths).await;
         }
+        let mut bucket = bucket::make(client, name, None).await?;
+        refuse_site(&bucket)?;
+        let deletion = self.prepare_deletion(screen, client, &paths).await?;
         // Only an upload tells how many copies there are.
         let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
         let present =
             present.inspect_err(|error| screen.note(&format!("sending all files, because the bucket could not be listed: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
-        let deleted = if self.deletes { self.delete_others(client, &paths).await? } else { 0 };
+        let deleted = match deletion {
+            Some(deletion) => deletion.perform(screen, client, |_| Ok(())).await?,
+            None => 0,
+        };
         let unchanged = paths.len() - sent;
         let ending = if self.deletes { format!(", {deleted} deleted") } else { String::new() };
         screen.note(&format!("{sent} uploaded, {unchanged} unchanged{ending}"));
@@ -78,6 +89,37 @@ impl FolderUpload<'_> {
                 }
             });
         }
+        Ok(Tally::default())
+    }
+
+    /// Lists what the command would do. It does not even create the bucket.
+    async fn dry_run(&self, screen: &Screen, client: &Client, order: &UploadOrder, paths: &BTreeSet<&str>) -> Outcome {
+        let (present, deletion) = match self.to.pages(false).next(client).await {
+            Ok(Some(page)) => {
+                refuse_site(&page.read.bucket)?;
+                (self.present(client, paths).await?, self.prepare_deletion(screen, client, paths).await?)
+            }
+            Ok(None) | Err(CommandError::NotFound(_)) => (Present::new(), None),
+            Err(error) => return Err(error),
+        };
+        let report = |action: &str, file: &KeyRef| {
+            announce(screen, &json!({ "action": action, "file": file.to_string() }), &printable(&format!("{action} {file}")))
+        };
+        let mut sent = 0;
+        for source in &self.sources {
+            if order.copies.is_none() && is_present(client, source, &present).await {
+                continue;
+            }
+            let path = source.below.as_deref().unwrap_or_default();
+            let file = KeyRef { bucket: self.to.bucket.clone(), key: self.to.prefix() + path };
+            report(if present.contains_key(path) { "replace" } else { "upload" }, &file)?;
+            sent += 1;
+        }
+        if let Some(deletion) = deletion {
+            deletion.perform(screen, client, |file| report("delete", file)).await?;
+        }
+        let ending = if order.is_public { "; the whole folder would be public" } else { "" };
+        screen.note(&format!("{sent} would be uploaded, {} unchanged{ending}", paths.len() - sent));
         Ok(Tally::default())
     }
 
@@ -133,13 +175,30 @@ impl FolderUpload<'_> {
         sent
     }
 
-    /// Deletes the files in the folder that have none of those paths, and returns their number.
-    async fn delete_others(&self, client: &Client, paths: &BTreeSet<&str>) -> Result<usize, CommandError> {
-        let (mut keys, prefix) = (self.to.keys(client).await?, self.to.prefix());
-        let is_other = |path: &str| !paths.contains(path) && (self.has_hidden || !path.split('/').any(is_hidden_name));
-        keys.retain(|key| key.strip_prefix(&prefix).is_some_and(is_other));
-        client.delete_objects(&self.to.bucket, keys.iter()).await.map(|()| keys.len())
+    /// With `--delete`, finds the stored files that are absent here, and asks the user.
+    async fn prepare_deletion(&self, screen: &Screen, client: &Client, paths: &BTreeSet<&str>) -> Result<Option<Deletion>, CommandError> {
+        if !self.deletes {
+            return Ok(None);
+        }
+        let prefix = self.to.prefix();
+        let is_absent = |key: &str| key.strip_prefix(&prefix).is_some_and(|path| !paths.contains(path) && self.has_examined(path));
+        Deletion::prepare(screen, client, self.to, self.consent, is_absent).await.map(Some)
     }
+
+    /// Whether a local file with that path would have been found.
+    fn has_examined(&self, path: &str) -> bool {
+        let is_hidden = !self.has_hidden && path.split('/').any(is_hidden_name);
+        let is_below_skipped = path.match_indices('/').any(|(end, _)| self.skipped.contains(&path[..end]));
+        !is_hidden && !is_below_skipped && !self.skipped.contains(path)
+    }
+}
+
+fn refuse_site(bucket: &BucketResponse) -> Result<(), CommandError> {
+    if bucket.site {
+        let name = printable(&bucket.name);
+        return Err(CommandError::Conflict(format!("{name} is a site with releases; use `gossip-cdn publish FOLDER {name}`")));
+    }
+    Ok(())
 }
 
 /// Whether the bucket has this file already. If the file cannot be read, its upload reports that.

@@ -4,6 +4,7 @@ use gossip_cdn_cluster::Node;
 use serde_json::json;
 
 use super::cli::{self, Ended, at, run, run_with};
+use crate::sites::folder::Folder;
 
 fn command(node: &Node, line: &str, code: i32) -> Ended {
     run(at(node), &Vec::from_iter(line.split(' '))).expect(code)
@@ -97,14 +98,14 @@ fn a_move_replaces_nothing_without_force_and_can_be_repeated() {
     let node = filled();
     node.write("/other/x/1", b"precious");
     node.write("/files/a/%C3%A9%20+%25%3F", b"odd");
-    command(&node, "mv -r files/a other/x --force --dry-run", 0);
-    command(&node, "mv -r files/a other/x --dry-run", 4);
+    command(&node, "mv -r --merge files/a other/x --force --dry-run", 0);
+    command(&node, "mv -r --merge files/a other/x --dry-run", 4);
     command(&node, "cp files/a/b/2 other/x/b/", 0);
-    assert!(command(&node, "mv -r files/a other/x", 4).said.contains("moved 2 files"));
+    assert!(command(&node, "mv -r --merge files/a other/x", 4).said.contains("moved 2 files"));
     assert_eq!(names(&node, "ls -r files"), ["a/1", "ab", "c"]);
     assert_eq!(names(&node, "ls -r other"), ["x/1", "x/b/2", "x/é +%?"]);
     assert_eq!(node.read("/other/x/1").text(), "precious");
-    command(&node, "mv -r files/a other/x --force", 0);
+    command(&node, "mv -r --merge files/a other/x --force", 0);
     command(&node, "mv other/x/1 other/x/b", 0);
     assert_eq!(command(&node, "get other/x/b/1", 0).text(), "a/1");
 }
@@ -114,7 +115,15 @@ fn a_move_onto_itself_or_to_nowhere_changes_nothing() {
     let node = filled();
     node.write("/files/a/a/1", b"would replace a/1");
     let before = names(&node, "ls -r files");
-    for operands in ["files/c files", "-r files/a files/a/", "-r files/a files/a/b", "-r files/a files", "files/a files/z", "./c files"] {
+    for operands in [
+        "files/c files",
+        "-r files/a files/a/",
+        "-r files/a files/a/b",
+        "-r files/a files",
+        "-r --merge files/a files",
+        "files/a files/z",
+        "./c files",
+    ] {
         command(&node, &format!("mv --force {operands}"), 2);
     }
     command(&node, "mv files/c nowhere", 3);
@@ -198,4 +207,45 @@ fn ls_lists_versions_for_get_and_a_dry_run_restores_none() {
     let restore = format!("bucket restore files --dry-run --at {}", earlier["created"].as_str().unwrap());
     assert!(command(&node, &restore, 0).text().contains("would restore 1 file"));
     assert_eq!(node.read("/files/a/1").text(), "newer");
+}
+
+#[test]
+fn a_folder_keeps_its_name_inside_another_folder() {
+    let node = Node::locked();
+    for key in ["2025/report", "2026/report", "2027/report", "archive/report"] {
+        node.write(&format!("/box/{key}"), key.as_bytes());
+    }
+    command(&node, "mv -r box/2025 box/archive/", 0);
+    command(&node, "mv -r -f box/2026/ box/archive", 0);
+    command(&node, "cp -r box/2027 box/new/", 0);
+    command(&node, "mv -r box/2027 box/renamed", 0);
+    let expected = ["archive/2025/report", "archive/2026/report", "archive/report", "new/2027/report", "renamed/report"];
+    assert_eq!(names(&node, "ls -r box"), expected);
+    assert_eq!(node.read("/box/archive/report").text(), "archive/report");
+    command(&node, "bucket create twin", 0);
+    command(&node, "cp -r box twin", 0);
+    assert_eq!(names(&node, "ls -r twin"), expected);
+}
+
+#[test]
+fn put_deletes_nothing_that_it_has_skipped_and_its_dry_run_changes_nothing() {
+    let node = Node::locked();
+    let folder = Folder::with(&["d/a", "d/b", "d/photos/1.jpg", "d/photos/2.jpg", "d/photos2", "d/sub/c"].map(|path| (path, "old")));
+    let root = std::path::Path::new(folder.path());
+    let put = format!("put {}/d --to box/d --delete", folder.path());
+    assert_eq!(names(&node, &format!("{put} --dry-run")).len(), 6);
+    command(&node, "ls box", 3);
+    command(&node, &put, 0);
+    for (path, moved) in [("d/photos", "moved"), ("d/sub/c", "c"), ("d", "real")] {
+        std::fs::rename(root.join(path), root.join(moved)).unwrap();
+        std::os::unix::fs::symlink(root.join(moved), root.join(path)).unwrap();
+    }
+    std::fs::remove_file(root.join("d/photos2")).unwrap();
+    folder.write("d/b", "new");
+    folder.write("d/e", "new");
+    let before = node.root();
+    assert_eq!(names(&node, &format!("{put} --dry-run --public")), ["replace box/d/b", "upload box/d/e", "delete box/d/photos2"]);
+    assert_eq!(node.root(), before);
+    assert!(command(&node, &put, 0).said.contains("2 uploaded, 1 unchanged, 1 deleted"));
+    assert_eq!(names(&node, "ls -r box"), ["d/a", "d/b", "d/e", "d/photos/1.jpg", "d/photos/2.jpg", "d/sub/c"]);
 }
