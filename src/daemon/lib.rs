@@ -394,8 +394,7 @@ fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeCo
     jobs.spawn("scrub", move || scrubber.run());
     let trimmer = Trimmer::new(store.clone());
     jobs.spawn("trim", move || trimmer.run());
-    let dropping = store.clone();
-    let timekeeper = driver.clone();
+    let (dropping, timekeeper) = (store.clone(), driver.clone());
     jobs.spawn("dropped-objects", move || dropping.watch_dropped(move || timekeeper.reached_time()));
     let watched = store.clone();
     jobs.spawn("payload-files", move || watched.watch_disks());

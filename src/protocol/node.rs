@@ -45,13 +45,14 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
+use self::commands::refuse;
 use self::membership::ending;
 pub use self::missed::MissedRestrictions;
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::io::{
-    AdoptError, CallError, Command, ConfirmTimeError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist,
-    RecoverError, Refusal, Reply, SayError, Unavailable, WriteError, Written,
+    CallError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, Refusal, Reply, Unavailable,
+    WriteError, Written,
 };
 use crate::log::conflict::Conflict;
 use crate::log::replica::{LogPurpose, Replica};
@@ -70,7 +71,7 @@ use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerError};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::item::{ItemHasher, RecordKey};
-use crate::model::layout::{LayoutError, PlacementConfig};
+use crate::model::layout::PlacementConfig;
 use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::stamp::HybridClock;
 use crate::model::time::{Instant, Now};
@@ -668,39 +669,4 @@ impl<S: Store> Node<S> {
 /// Tells the clients that waited for a payload that no holder could be reached.
 fn reply_no_holder(waiters: Vec<ClientCall>, out: &mut Outbox) {
     out.extend(waiters.into_iter().map(|call| Output::Reply(call, Reply::Want(Err(NoHolder)))));
-}
-
-/// The answers of a core that has stopped, or that ends with its key.
-fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out: &mut Outbox) {
-    let (call, command) = match input {
-        Input::Command(call, command) => (call, command),
-        Input::Request(call, _) => return out.push(Output::Answer(call, Err(Refusal::Stopped { cluster: cluster.to_owned() }))),
-        Input::Tick
-        | Input::Answered(..)
-        | Input::Joined(..)
-        | Input::Persisted(..)
-        | Input::Fetched(..)
-        | Input::Inspected(..)
-        | Input::Datagram(_) => return,
-    };
-    let reply = match command {
-        Command::Write(_) => Reply::Write(Err(if key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) })),
-        Command::Barrier(_) => Reply::Barrier(Err(Unavailable::Stopping)),
-        Command::Recover => Reply::Recover(Err(RecoverError::Interrupted)),
-        Command::MakeVisible(_) => Reply::Visible(false),
-        Command::Replicate(..) => Reply::Replicated(None),
-        Command::Want(_) => Reply::Want(Err(NoHolder)),
-        Command::Holders(_) => Reply::Holders(None),
-        Command::Count(..) => Reply::Count(None),
-        Command::Layout(_) => Reply::Layout(Err(LayoutError::Stopped)),
-        Command::Ledger(_) => Reply::Ledger(Err(LedgerError::Store(error.clone()))),
-        Command::Introduce(_) | Command::Meet(_) => Reply::Introduce(Err(CallError::Refused(error.to_string()))),
-        Command::Say(_) => Reply::Say(Err(if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) })),
-        Command::AdoptLog(_) => Reply::AdoptLog(Err(if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) })),
-        Command::Forget(_) | Command::Expel(..) => Reply::Forget(Err(ForgetError::Store(error.clone()))),
-        Command::ConfirmTime(_) => Reply::ConfirmTime(Err(ConfirmTimeError::Stopped)),
-        Command::Conclude => Reply::Concluded,
-        Command::Leave => Reply::Left,
-    };
-    out.push(Output::Reply(call, reply));
 }

@@ -3,7 +3,6 @@
 mod admin_key;
 mod bucket_rights;
 pub(crate) mod closed;
-mod full_disk;
 pub(crate) mod keys;
 pub(crate) mod locking;
 mod logins;

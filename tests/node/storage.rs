@@ -5,5 +5,6 @@ mod compression;
 pub(crate) mod damage;
 mod disks;
 pub(crate) mod durability;
+mod full_disk;
 mod restore;
 pub(crate) mod shards;

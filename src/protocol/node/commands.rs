@@ -3,13 +3,17 @@
 //! A client receives the reply to a write only after the new version is durable on this node.
 
 use crate::calls::{ClientCall, PersistId};
-use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteError, Written};
+use crate::io::{
+    AdoptError, CallError, Command, ConfirmTimeError, ForgetError, Input, NoHolder, Outbox, Output, Persist, RecordChange, RecoverError,
+    Refusal, Reply, SayError, Status, Unavailable, Write, WriteError, Written,
+};
 use crate::model::admission::NotAdmitted;
 use crate::model::condition::{Change, Rejection};
 use crate::model::error::StoreError;
+use crate::model::grant::ledger::LedgerError;
 use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;
-use crate::model::layout::{Contribution, NoPlace};
+use crate::model::layout::{Contribution, LayoutError, NoPlace};
 use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::model::vector_clock::VectorClock;
@@ -221,4 +225,39 @@ impl<S: Store> Node<S> {
             misbehaviour: self.misbehaviour.clone(),
         })
     }
+}
+
+/// The answers of a core that has stopped, or that ends with its key.
+pub(super) fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out: &mut Outbox) {
+    let (call, command) = match input {
+        Input::Command(call, command) => (call, command),
+        Input::Request(call, _) => return out.push(Output::Answer(call, Err(Refusal::Stopped { cluster: cluster.to_owned() }))),
+        Input::Tick
+        | Input::Answered(..)
+        | Input::Joined(..)
+        | Input::Persisted(..)
+        | Input::Fetched(..)
+        | Input::Inspected(..)
+        | Input::Datagram(_) => return,
+    };
+    let reply = match command {
+        Command::Write(_) => Reply::Write(Err(if key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) })),
+        Command::Barrier(_) => Reply::Barrier(Err(Unavailable::Stopping)),
+        Command::Recover => Reply::Recover(Err(RecoverError::Interrupted)),
+        Command::MakeVisible(_) => Reply::Visible(false),
+        Command::Replicate(..) => Reply::Replicated(None),
+        Command::Want(_) => Reply::Want(Err(NoHolder)),
+        Command::Holders(_) => Reply::Holders(None),
+        Command::Count(..) => Reply::Count(None),
+        Command::Layout(_) => Reply::Layout(Err(LayoutError::Stopped)),
+        Command::Ledger(_) => Reply::Ledger(Err(LedgerError::Store(error.clone()))),
+        Command::Introduce(_) | Command::Meet(_) => Reply::Introduce(Err(CallError::Refused(error.to_string()))),
+        Command::Say(_) => Reply::Say(Err(if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) })),
+        Command::AdoptLog(_) => Reply::AdoptLog(Err(if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) })),
+        Command::Forget(_) | Command::Expel(..) => Reply::Forget(Err(ForgetError::Store(error.clone()))),
+        Command::ConfirmTime(_) => Reply::ConfirmTime(Err(ConfirmTimeError::Stopped)),
+        Command::Conclude => Reply::Concluded,
+        Command::Leave => Reply::Left,
+    };
+    out.push(Output::Reply(call, reply));
 }
