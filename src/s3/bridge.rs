@@ -80,6 +80,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         memory: OnceCell::new(),
         prefetch: Cell::new(None),
         trailers: Cell::new(None),
+        document: Cell::new(None),
         answer: Cell::new(None),
     });
     let subject = subject_of(&call).await;
@@ -230,7 +231,7 @@ fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
         None if code.is_some() => {
             answer.body(call.detailed(&code.unwrap_or_default(), &String::from_utf8_lossy(&body.bytes().unwrap_or_default())))
         }
-        None => answer.body(amended(call, body.bytes().unwrap_or_default())),
+        None => answer.body(amended(call, call.document.take().or_else(|| body.bytes()).unwrap_or_default())),
     }
 }
 

@@ -20,6 +20,7 @@ use s3s::{S3Response, dto};
 use serde::Serialize;
 
 use super::errors::{ApiError, api_error};
+use super::list::document;
 use super::{Answer, Call, REGION, tags, timestamp};
 
 /// Most buckets of a page, as in S3.
@@ -84,7 +85,8 @@ pub(super) async fn list_buckets(call: &Call, input: dto::ListBucketsInput) -> A
     let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
     let listed = |bucket: Bucket| dto::Bucket { name: Some(bucket.name), creation_date: timestamp(bucket.created), bucket_region: None };
     let buckets = Some(found.into_iter().take(limit).map(listed).collect());
-    Ok(S3Response::new(dto::ListBucketsOutput { buckets, continuation_token, owner: Some(call.owner()), prefix }))
+    let list = dto::ListBucketsOutput { buckets, continuation_token, owner: Some(call.owner()), prefix };
+    document::answer(call, "ListAllMyBucketsResult", &list)
 }
 
 /// Succeeds also if the bucket is there, because rclone creates it before every upload.

@@ -132,6 +132,8 @@ struct Call {
     form: OnceCell<HeaderMap>,
     /// Further headers of the answer.
     answer_headers: RefCell<Vec<(&'static str, String)>>,
+    /// The XML of a list, which replaces the body that `s3s` writes.
+    document: Cell<Option<Bytes>>,
     /// An answer that replaces that of `s3s`.
     answer: Cell<Option<HttpResponse>>,
 }

@@ -1,5 +1,7 @@
 //! Implements ListObjects, ListObjectsV2, ListObjectVersions and ListMultipartUploads.
 
+pub(crate) mod document;
+
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
@@ -9,8 +11,9 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use s3s::{S3Response, dto};
+use s3s::dto;
 
+use self::document::{VersionEntry, VersionList};
 use super::errors::{ApiError, api_error};
 use super::{Answer, Call, exact_timestamp, timestamp};
 
@@ -74,6 +77,24 @@ impl Listing {
         }
     }
 
+    fn version(&self, version: ListedObject, is_latest: bool, owner: dto::Owner) -> VersionEntry {
+        let mut fields = dto::ObjectVersion {
+            key: self.text(&version.key),
+            version_id: Some(version.id.to_string()),
+            is_latest: Some(is_latest),
+            // mc sorts and rewinds versions by their dates, and rclone names them so. Whole seconds would be ambiguous.
+            last_modified: exact_timestamp(version.date.time),
+            owner: Some(owner),
+            ..Default::default()
+        };
+        if !version.is_marker {
+            fields.e_tag = Some(tag(version.tag, &version.hash));
+            fields.size = version.size.try_into().ok();
+            fields.storage_class = Some(dto::ObjectVersionStorageClass::from_static("STANDARD"));
+        }
+        VersionEntry { is_marker: version.is_marker, fields }
+    }
+
     fn folders(&self, folders: &[String]) -> Vec<dto::CommonPrefix> {
         folders.iter().map(|folder| dto::CommonPrefix { prefix: self.text(folder) }).collect()
     }
@@ -90,7 +111,7 @@ pub(super) async fn list_objects(call: &Call, input: dto::ListObjectsInput) -> A
     let dto::ListObjectsInput { bucket, encoding_type, marker, max_keys, .. } = input;
     let (listing, after) = (Listing::of(call, &bucket, max_keys).await?, marker.unwrap_or_default());
     let page = listing.page(call, &bucket, &after, true).await?;
-    Ok(S3Response::new(dto::ListObjectsOutput {
+    let list = dto::ListObjectsOutput {
         name: Some(bucket),
         marker: listing.text(&after),
         max_keys: listing.limit.try_into().ok(),
@@ -103,7 +124,8 @@ pub(super) async fn list_objects(call: &Call, input: dto::ListObjectsInput) -> A
         // boto3 decodes every name of this form of the list except this one.
         prefix: Some(listing.prefix),
         request_charged: None,
-    }))
+    };
+    document::answer(call, "ListBucketResult", &list)
 }
 
 pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input) -> Answer<dto::ListObjectsV2Output> {
@@ -112,7 +134,7 @@ pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input)
     let cursor = URL_SAFE_NO_PAD.decode(continuation_token.as_deref().unwrap_or_default()).ok().and_then(|key| String::from_utf8(key).ok());
     let cursor = cursor.ok_or_else(|| api_error!(InvalidArgument, "The continuation token is not valid."))?;
     let page = listing.page(call, &bucket, start_after.as_deref().unwrap_or_default().max(&cursor), fetch_owner == Some(true)).await?;
-    Ok(S3Response::new(dto::ListObjectsV2Output {
+    let list = dto::ListObjectsV2Output {
         name: Some(bucket),
         prefix: listing.text(&listing.prefix),
         max_keys: listing.limit.try_into().ok(),
@@ -126,7 +148,8 @@ pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input)
         encoding_type,
         start_after: start_after.and_then(|key| listing.text(&key)),
         request_charged: None,
-    }))
+    };
+    document::answer(call, "ListBucketResult", &list)
 }
 
 pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVersionsInput) -> Answer<dto::ListObjectVersionsOutput> {
@@ -137,43 +160,22 @@ pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVers
     let after_id =
         after_id.map(|id| id.ok_or_else(|| api_error!(InvalidArgument, "The version id marker is not valid, or has no key marker.")));
     let page = service.buckets.versions(call.freshness(), &bucket, listing.query(&after), after_id.transpose()?).await?;
-    let (mut versions, mut markers) = (Vec::new(), Vec::new());
-    for (listed, is_latest) in page.versions {
-        let (is_latest, version_id, is_marker) = (Some(is_latest), Some(listed.id.to_string()), listed.is_marker);
-        let dto::Object { e_tag, key, last_modified, owner, size, .. } = listing.object(listed, Some(call.owner()));
-        if is_marker {
-            markers.push(dto::DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id });
-        } else {
-            let storage_class = Some(dto::ObjectVersionStorageClass::from_static("STANDARD"));
-            versions.push(dto::ObjectVersion {
-                e_tag,
-                key,
-                last_modified,
-                owner,
-                size,
-                is_latest,
-                version_id,
-                storage_class,
-                ..Default::default()
-            });
-        }
-    }
-    Ok(S3Response::new(dto::ListObjectVersionsOutput {
+    let entries = page.versions.into_iter().map(|(version, is_latest)| listing.version(version, is_latest, call.owner())).collect();
+    let page = dto::ListObjectVersionsOutput {
         name: Some(bucket),
         prefix: listing.text(&listing.prefix),
         key_marker: listing.text(&after),
-        version_id_marker,
+        version_id_marker: Some(version_id_marker.unwrap_or_default()),
         max_keys: listing.limit.try_into().ok(),
         is_truncated: Some(page.next.is_some()),
         next_version_id_marker: page.next.as_ref().and_then(|(_, id)| Some((*id)?.to_string())),
         next_key_marker: page.next.and_then(|(key, _)| listing.text(&key)),
-        versions: Some(versions),
-        delete_markers: Some(markers),
         common_prefixes: Some(listing.folders(&page.folders)),
         delimiter: listing.delimiter(),
         encoding_type,
         ..Default::default()
-    }))
+    };
+    document::answer(call, "ListVersionsResult", &VersionList { page, entries })
 }
 
 pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipartUploadsInput) -> Answer<dto::ListMultipartUploadsOutput> {
@@ -218,7 +220,7 @@ pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipar
             output.common_prefixes.get_or_insert_default().push(dto::CommonPrefix { prefix: key });
         }
     }
-    Ok(S3Response::new(output))
+    document::answer(call, "ListMultipartUploadsResult", &output)
 }
 
 /// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose hyphen tells clients

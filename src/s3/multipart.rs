@@ -144,7 +144,7 @@ pub(super) async fn list_parts(call: &Call, input: dto::ListPartsInput) -> Answe
         )
     };
     let parts: Vec<_> = found.iter().take(limit).map(listed).collect();
-    Ok(S3Response::new(dto::ListPartsOutput {
+    let page = dto::ListPartsOutput {
         bucket: Some(bucket),
         key: Some(key),
         upload_id: Some(upload_id),
@@ -156,7 +156,8 @@ pub(super) async fn list_parts(call: &Call, input: dto::ListPartsInput) -> Answe
         owner: Some(call.owner()),
         storage_class: Some(dto::StorageClass::from_static("STANDARD")),
         ..Default::default()
-    }))
+    };
+    list::document::answer(call, "ListPartsResult", &page)
 }
 
 pub(super) async fn abort_multipart_upload(call: &Call, input: dto::AbortMultipartUploadInput) -> Answer<dto::AbortMultipartUploadOutput> {

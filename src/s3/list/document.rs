@@ -1,0 +1,154 @@
+//! Writes the XML of all lists, with the elements in the order of Amazon S3.
+//!
+//! The types of `s3s` cannot express that order, but clients depend on it:
+//!
+//! 1. The fields that describe a page come before its entries. Some clients continue after the last element.
+//! 2. Versions and delete markers are one sequence, sorted by key and then from the newest to the oldest. A client that
+//!    meets a key twice acts on it twice.
+
+use gossip_cdn_service::Error;
+use s3s::xml::{SerResult, Serializer};
+use s3s::{S3Response, dto};
+
+use crate::{Answer, Call};
+
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+
+type Writer<'a> = Serializer<&'a mut Vec<u8>>;
+
+/// A value that appears in a list.
+pub(crate) trait Element {
+    /// Writes what is between its tags.
+    fn write_content(&self, writer: &mut Writer<'_>) -> SerResult;
+
+    /// Writes it as an element with that name.
+    fn write(&self, name: &str, writer: &mut Writer<'_>) -> SerResult {
+        writer.element(name, |writer| self.write_content(writer))
+    }
+}
+
+/// A page of ListObjectVersions.
+pub(super) struct VersionList {
+    /// The fields of the page, and its folders.
+    pub(super) page: dto::ListObjectVersionsOutput,
+    pub(super) entries: Vec<VersionEntry>,
+}
+
+/// A version or a delete marker. A marker has no entity tag, size or storage class.
+pub(super) struct VersionEntry {
+    pub(super) is_marker: bool,
+    pub(super) fields: dto::ObjectVersion,
+}
+
+/// Answers with `list` in a root element of that name. The empty output that `s3s` gets is not sent.
+pub(crate) fn answer<T: Default>(call: &Call, root: &str, list: &impl Element) -> Answer<T> {
+    let mut xml = Vec::new();
+    let mut writer = Serializer::new(&mut xml);
+    writer.decl().map_err(Error::internal)?;
+    writer.element_with_ns(root, NAMESPACE, |writer| list.write_content(writer)).map_err(Error::internal)?;
+    call.document.set(Some(xml.into()));
+    Ok(S3Response::new(T::default()))
+}
+
+/// Implements [`Element`] for types that `s3s` writes as text.
+macro_rules! texts {
+    ($($type:ty),*) => {
+        $(impl Element for $type {
+            fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
+                s3s::xml::SerializeContent::serialize_content(self, writer)
+            }
+        })*
+    };
+}
+
+/// Implements [`Element`] for structures, given their children in order. A field that is `None` is left out, and a
+/// `repeated` one becomes an element for each of its items.
+macro_rules! structures {
+    ($($type:ident { $($name:ident: $field:ident),* } $(repeated { $($item:ident: $list:ident),* })?;)*) => {
+        $(impl Element for dto::$type {
+            fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
+                $(write_all(stringify!($name), &self.$field, writer)?;)*
+                $($(write_all(stringify!($item), self.$list.iter().flatten(), writer)?;)*)?
+                Ok(())
+            }
+        })*
+    };
+}
+
+fn write_all<'a, T: Element + 'a>(name: &str, values: impl IntoIterator<Item = &'a T>, writer: &mut Writer<'_>) -> SerResult {
+    for value in values {
+        value.write(name, writer)?;
+    }
+    Ok(())
+}
+
+texts!(String, bool, i32, i64, dto::ETag, dto::EncodingType, dto::StorageClass, dto::ObjectStorageClass, dto::ObjectVersionStorageClass);
+
+structures! {
+    ListBucketsOutput { Owner: owner, Buckets: buckets, ContinuationToken: continuation_token, Prefix: prefix };
+    Bucket { Name: name, CreationDate: creation_date };
+    Owner { ID: id, DisplayName: display_name };
+
+    ListObjectsOutput {
+        Name: name, Prefix: prefix, Marker: marker, NextMarker: next_marker, MaxKeys: max_keys, Delimiter: delimiter,
+        EncodingType: encoding_type, IsTruncated: is_truncated
+    } repeated { Contents: contents, CommonPrefixes: common_prefixes };
+    ListObjectsV2Output {
+        Name: name, Prefix: prefix, StartAfter: start_after, ContinuationToken: continuation_token,
+        NextContinuationToken: next_continuation_token, KeyCount: key_count, MaxKeys: max_keys, Delimiter: delimiter,
+        EncodingType: encoding_type, IsTruncated: is_truncated
+    } repeated { Contents: contents, CommonPrefixes: common_prefixes };
+    Object { Key: key, LastModified: last_modified, ETag: e_tag, Size: size, Owner: owner, StorageClass: storage_class };
+    CommonPrefix { Prefix: prefix };
+
+    ListObjectVersionsOutput {
+        Name: name, Prefix: prefix, KeyMarker: key_marker, VersionIdMarker: version_id_marker, NextKeyMarker: next_key_marker,
+        NextVersionIdMarker: next_version_id_marker, MaxKeys: max_keys, Delimiter: delimiter, EncodingType: encoding_type,
+        IsTruncated: is_truncated
+    };
+    ObjectVersion {
+        Key: key, VersionId: version_id, IsLatest: is_latest, LastModified: last_modified, ETag: e_tag, Size: size, Owner: owner,
+        StorageClass: storage_class
+    };
+
+    ListMultipartUploadsOutput {
+        Bucket: bucket, KeyMarker: key_marker, UploadIdMarker: upload_id_marker, NextKeyMarker: next_key_marker,
+        NextUploadIdMarker: next_upload_id_marker, Delimiter: delimiter, Prefix: prefix, MaxUploads: max_uploads,
+        EncodingType: encoding_type, IsTruncated: is_truncated
+    } repeated { Upload: uploads, CommonPrefixes: common_prefixes };
+    MultipartUpload { Key: key, UploadId: upload_id, Owner: owner, Initiated: initiated };
+
+    ListPartsOutput {
+        Bucket: bucket, Key: key, UploadId: upload_id, Owner: owner, StorageClass: storage_class, PartNumberMarker: part_number_marker,
+        NextPartNumberMarker: next_part_number_marker, MaxParts: max_parts, IsTruncated: is_truncated
+    } repeated { Part: parts };
+    Part {
+        PartNumber: part_number, LastModified: last_modified, ETag: e_tag, Size: size, ChecksumCRC32: checksum_crc32,
+        ChecksumCRC32C: checksum_crc32c, ChecksumCRC64NVME: checksum_crc64nvme, ChecksumSHA1: checksum_sha1,
+        ChecksumSHA256: checksum_sha256
+    };
+}
+
+impl Element for dto::Timestamp {
+    fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
+        let mut text = Vec::new();
+        self.format(dto::TimestampFormat::DateTime, &mut text).expect("the dates of a list end with the year 9999");
+        writer.write_raw_text(&String::from_utf8_lossy(&text))
+    }
+}
+
+impl Element for Vec<dto::Bucket> {
+    fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
+        write_all("Bucket", self, writer)
+    }
+}
+
+impl Element for VersionList {
+    fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
+        self.page.write_content(writer)?;
+        for entry in &self.entries {
+            entry.fields.write(if entry.is_marker { "DeleteMarker" } else { "Version" }, writer)?;
+        }
+        write_all("CommonPrefixes", self.page.common_prefixes.iter().flatten(), writer)
+    }
+}

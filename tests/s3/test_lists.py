@@ -1,0 +1,65 @@
+"""Checks the order of the elements in the raw XML of lists, which boto3 hides."""
+
+from xml.etree import ElementTree
+
+from nodes import WithBucket, send, signed
+
+
+def document(url):
+    """The root element of the answer to a GET, without namespaces."""
+    answer = send("GET", url, headers=signed("GET", url))
+    assert answer.status == 200, answer.data
+    root = ElementTree.fromstring(answer.data)
+    for element in root.iter():
+        element.tag = element.tag.rpartition("}")[2]
+    return root
+
+
+def names(element):
+    return " ".join(child.tag for child in element)
+
+
+def versions(url, page_size=1000):
+    """The versions and delete markers of a bucket, in the order of its pages."""
+    found, cursor = [], ""
+    while True:
+        page = document(f"{url}?versions=&max-keys={page_size}{cursor}")
+        found += [entry for entry in page if entry.tag in ("Version", "DeleteMarker")]
+        if page.findtext("IsTruncated") == "false":
+            return found
+        cursor = f"&key-marker={page.findtext('NextKeyMarker')}&version-id-marker={page.findtext('NextVersionIdMarker')}"
+
+
+class Lists(WithBucket):
+    def test_versions_and_markers_are_one_sequence_with_exact_dates(self):
+        s3, expected = self.a.s3, []
+        s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+        for key, steps in ("c", "dp"), ("b", "pdpd"), ("a", "pdp"):
+            for step in steps:
+                write, tag = (s3.put_object, "Version") if step == "p" else (s3.delete_object, "DeleteMarker")
+                expected.insert(0, (tag, key, write(Bucket=self.bucket, Key=key)["VersionId"]))
+        for page_size in 1, 2, 1000:
+            found = versions(f"{self.b.url}/{self.bucket}", page_size)
+            self.assertEqual([(entry.tag, entry.findtext("Key"), entry.findtext("VersionId")) for entry in found], expected)
+        self.assertEqual(names(found[0]), "Key VersionId IsLatest LastModified ETag Size Owner StorageClass")
+        self.assertEqual(names(found[1]), "Key VersionId IsLatest LastModified Owner")
+        self.assertFalse(all(entry.findtext("LastModified").endswith(".000Z") for entry in found))
+
+    def test_the_fields_of_a_page_come_before_its_entries(self):
+        for key in "a/b", "b", "key":
+            self.a.s3.put_object(Bucket=self.bucket, Key=key)
+            upload = self.a.s3.create_multipart_upload(Bucket=self.bucket, Key=key)["UploadId"]
+        self.a.s3.upload_part(**self.at, UploadId=upload, PartNumber=1)
+        folders, rest = "delimiter=%2F&encoding-type=url", "MaxKeys Delimiter EncodingType IsTruncated"
+        for target, expected in {
+            "?max-keys=1": "Name Prefix Marker NextMarker MaxKeys IsTruncated Contents",
+            f"?max-keys=2&{folders}": f"Name Prefix Marker NextMarker {rest} Contents CommonPrefixes",
+            f"?list-type=2&max-keys=2&start-after=0&{folders}": f"Name Prefix StartAfter NextContinuationToken KeyCount {rest} Contents CommonPrefixes",
+            f"?versions=&max-keys=2&{folders}": f"Name Prefix KeyMarker VersionIdMarker NextKeyMarker NextVersionIdMarker {rest} Version CommonPrefixes",
+            f"?uploads=&max-uploads=2&{folders}": "Bucket KeyMarker NextKeyMarker NextUploadIdMarker Delimiter Prefix MaxUploads EncodingType IsTruncated Upload CommonPrefixes",
+            f"/key?uploadId={upload}": "Bucket Key UploadId Owner StorageClass PartNumberMarker NextPartNumberMarker MaxParts IsTruncated Part",
+        }.items():
+            self.assertEqual(names(document(f"{self.a.url}/{self.bucket}{target}")), expected)
+        self.assertEqual(names(document(f"{self.a.url}/{self.bucket}")[-1]), "Key LastModified ETag Size Owner StorageClass")
+        buckets = document(f"{self.a.url}/")
+        self.assertEqual([names(buckets), names(buckets[0]), names(buckets[1][0])], ["Owner Buckets", "ID DisplayName", "Name CreationDate"])
