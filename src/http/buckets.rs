@@ -68,6 +68,8 @@ pub(crate) struct BucketChange {
     max_retention: Option<String>,
     /// Whether a key that may upload may also make its objects public, with the ACL `public-read`.
     public_uploads: Option<bool>,
+    /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO. Existing objects do not change.
+    ignore_acls: Option<bool>,
     /// Whether new objects are compressed on disk, if that saves space. Clients read the same bytes either way.
     compression: Option<bool>,
     /// Only check the values, and change nothing.
@@ -224,6 +226,7 @@ impl BucketChange {
             return invalid("The bucket's policy makes this prefix public. Change the policy, or make the whole bucket private.");
         }
         config.allows_public_uploads = self.public_uploads.unwrap_or(config.allows_public_uploads);
+        config.ignores_acls = self.ignore_acls.unwrap_or(config.ignores_acls);
         config.is_uncompressed = self.compression.map_or(config.is_uncompressed, |is_on| !is_on);
         self.keep_versions.as_deref().map_or(Ok(()), |text| versions::keep(config, text))?;
         if let Some(text) = &self.max_retention {
@@ -289,6 +292,7 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         public: bucket.config.is_public(""),
         listable: bucket.config.is_listable || bucket.config.may_all_list(""),
         public_uploads: bucket.config.allows_public_uploads,
+        ignore_acls: bucket.config.ignores_acls,
         compression: !bucket.config.is_uncompressed,
         site: bucket.config.has_releases(),
         site_names: service.sites.domains_of(&bucket.name),

@@ -12,6 +12,7 @@ use gossip_cdn_protocol::model::object::archive::Versioning;
 use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::object::lock::LockSettings;
 use gossip_cdn_schema::buckets::import::SOURCE_HEADER;
+use gossip_cdn_schema::headers::IGNORES_ACLS;
 use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Principal, Resource};
@@ -117,7 +118,11 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
 }
 
 pub(super) async fn head_bucket(call: &Call, input: dto::HeadBucketInput) -> Answer<dto::HeadBucketOutput> {
-    if let Some(import) = call.bucket(&input.bucket).await?.config.import
+    let config = call.bucket(&input.bucket).await?.config;
+    if config.ignores_acls {
+        call.set_header(IGNORES_ACLS, true);
+    }
+    if let Some(import) = config.import
         && call.service.allows(&call.principal(), Right::Admin, Resource::Bucket(&input.bucket))
     {
         call.set_header(SOURCE_HEADER, import.source);

@@ -23,7 +23,6 @@ use gossip_cdn_service::{Error, media, objects};
 use http1::StatusCode;
 use s3s::{S3Response, dto};
 
-use super::buckets::acl::object_acl;
 use super::checksums::{Intake, cut, hex, with_checksum};
 use super::conditions::{condition, condition_of_tag, unwritten, with_size_and_date, write_options};
 use super::errors::{ApiError, api_error};
@@ -77,7 +76,7 @@ async fn annotate(call: &Call, mut bucket: Bucket, object: &mut Object) -> Resul
     if object.retention.is_some() || object.legal_hold.is_some() {
         bucket = call.locking_bucket(&bucket.name).await?;
     }
-    object.acl = call.wants_public(&bucket.config)?.map(object_acl);
+    object.acl = call.acl_of_new_object(&bucket.config)?;
     object.tags = tags::object_tags(tags)?;
     Ok(call.service.authorize_new_version(&call.principal(), &bucket, object)?)
 }

@@ -44,6 +44,8 @@ pub struct BucketResponse {
     pub listable: bool,
     /// Whether a key that may upload may also make its objects public.
     pub public_uploads: bool,
+    /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO.
+    pub ignore_acls: bool,
     /// Whether new objects are compressed on disk, if that saves space. The files of a site never are.
     pub compression: bool,
     /// For how long overwritten and deleted objects are kept: `off`, a number of days such as `30d`, or `forever`

@@ -6,7 +6,13 @@ use gossip_cdn_model::{ContentHash, Payload};
 
 /// The header with which GetObjectAcl names the object's own ACL: `private`, `public-read`, or `none` if it follows its
 /// bucket. The grants in the body do not show that difference.
+///
+/// In a request it takes the place of `x-amz-acl`, and counts even in a bucket that ignores ACLs. So a private file stays
+/// private when the command line or the console copies it.
 pub const OWN_ACL: &str = "x-amz-gossip-acl";
+
+/// Present in the answer to HeadBucket if the bucket ignores ACLs.
+pub const IGNORES_ACLS: &str = "x-amz-gossip-ignores-acls";
 
 /// The header of a successful upload whose bytes are known to be on only one disk.
 pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");

@@ -63,6 +63,8 @@ pub struct BucketSetup {
     pub listable: Option<bool>,
     /// Whether a key that may upload may also use the ACL `public-read`.
     pub public_uploads: Option<bool>,
+    /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO.
+    pub ignore_acls: Option<bool>,
     /// A bucket policy in JSON.
     pub policy: Option<String>,
     /// The most bytes, such as `10GiB`.

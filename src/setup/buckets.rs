@@ -24,6 +24,7 @@ pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
         public: (!config.public.is_empty()).then_some(public),
         listable: config.is_listable.then_some(true),
         public_uploads: config.allows_public_uploads.then_some(true),
+        ignore_acls: config.ignores_acls.then_some(true),
         policy: config.policy.as_ref().map(|policy| policy.text.clone()),
         max_bytes: config.max_bytes.map(|bytes| bytes.to_string()),
         max_objects: config.max_objects,
@@ -54,6 +55,8 @@ pub(crate) fn configure(name: &str, wanted: &BucketSetup, prunes: bool, config: 
     }
     config.is_listable = wanted.listable.or(kept.listable) == Some(true) && !config.public.is_empty();
     config.allows_public_uploads = wanted.public_uploads.or(kept.public_uploads) == Some(true);
+    // Pruning must not give effect to the public ACLs that an application has always sent.
+    config.ignores_acls = wanted.ignore_acls.unwrap_or(config.ignores_acls);
     let policy = wanted.policy.or(kept.policy).filter(|text| !text.is_empty()).map(|text| Policy::parse(name, &text));
     config.policy = policy.transpose().map_err(|why| invalid(format!("The policy cannot be used: {why}.")))?;
     config.max_bytes = bytes_in(wanted.max_bytes.or(kept.max_bytes))?;

@@ -30,7 +30,7 @@ export async function objectAt(bucket, key) {
 export const unlessExisting = (bucket) => (bucket.consistency === 'eventual' ? {} : { 'if-none-match': '*' });
 
 /** The header that gives a new object the ACL in an answer of `unchanged`. */
-export const sameAccess = ({ acl }) => (acl ? { 'x-amz-acl': acl } : {});
+export const sameAccess = ({ acl }) => (acl ? { 'x-amz-gossip-acl': acl } : {});
 
 /** The key for a path that the user has typed. A browser would resolve `.` and `..` before it sends the request. */
 export function keyOf(path) {

@@ -42,7 +42,7 @@ export class Transfer {
     const condition = bucket && !this.replaces ? unlessExisting(bucket) : {};
     if (bucket && this.file.size > PART) return this.sendParts(metadata, condition);
     // Only the S3 API sets an ACL, and its answer has no body.
-    if (access['x-amz-acl']) return this.send('PUT', `/${bucket?.name ?? old.bucket}/${escaped(this.key ?? old.key)}`, metadata, 0, this.file.size);
+    if (access['x-amz-gossip-acl']) return this.send('PUT', `/${bucket?.name ?? old.bucket}/${escaped(this.key ?? old.key)}`, metadata, 0, this.file.size);
     const headers = { accept: 'application/json', ...metadata, ...condition, ...condition['if-none-match'] && { 'idempotency-key': randomHex() } };
     return JSON.parse((await this.send(...this.request(), headers, 0, this.file.size)).responseText);
   }

@@ -30,6 +30,9 @@ pub(super) struct SetArgs {
     /// Whether a key that may upload may also make its objects public, with the ACL public-read
     #[arg(long, value_name = "true|false")]
     public_uploads: Option<bool>,
+    /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO. Existing files do not change
+    #[arg(long, value_name = "true|false")]
+    ignore_acls: Option<bool>,
     /// Whether new files are compressed on disk, if that saves space
     #[arg(long, value_name = "true|false", value_parser = clap::builder::BoolishValueParser::new())]
     compression: Option<bool>,
@@ -62,16 +65,18 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
         ("keep_versions", arguments.keep_versions),
         ("max_retention", arguments.max_retention),
         ("public_uploads", arguments.public_uploads.map(|allowed| allowed.to_string())),
+        ("ignore_acls", arguments.ignore_acls.map(|ignores| ignores.to_string())),
         ("compression", arguments.compression.map(|is_on| is_on.to_string())),
     ];
     let bucket = show_or_change(screen, arguments.connection, &arguments.bucket, &settings).await?;
     screen.show(
         &json!(bucket),
         &format!(
-            "keep-versions={} max-retention={} public-uploads={} compression={}",
+            "keep-versions={} max-retention={} public-uploads={} ignore-acls={} compression={}",
             printable(&bucket.keep_versions),
             printable(&bucket.max_retention),
             bucket.public_uploads,
+            bucket.ignore_acls,
             bucket.compression
         ),
     )

@@ -255,7 +255,7 @@ impl Copier<'_> {
         let (client, condition) = (&self.client, (!self.force).then_some(("if-none-match", "*")));
         match source {
             Source::Object(path) => {
-                let acl = self.acl_to_keep(path, to).await?.map(|acl| ("x-amz-acl", acl));
+                let acl = self.acl_to_keep(path, to).await?.map(|acl| (OWN_ACL, acl));
                 let source = escaped_path(&path.to_string());
                 let headers = [("x-amz-copy-source", source.as_str()), ("x-amz-copy-source-if-match", etag.as_str())];
                 let request =

@@ -29,6 +29,9 @@ pub struct BucketConfig {
     /// Whether whoever may upload an object may also make it public.
     #[serde(skip_serializing_if = "is_default")]
     pub allows_public_uploads: bool,
+    /// Whether the ACLs that S3 clients send are accepted and not stored, as at MinIO. Stored ACLs still apply.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ignores_acls: bool,
     /// The policy as it was set. See [`Self::policy_in_force`].
     #[serde(skip_serializing_if = "is_default")]
     pub policy: Option<Policy>,
@@ -180,6 +183,7 @@ impl BucketConfig {
             public,
             is_listable: self.is_listable && other.is_listable,
             allows_public_uploads: self.allows_public_uploads && other.allows_public_uploads,
+            ignores_acls: self.ignores_acls || other.ignores_acls,
             policy: self.policy.filter(|policy| other.policy.as_ref() == Some(policy)),
             public_access_block: self.public_access_block.into_iter().chain(other.public_access_block).reduce(PublicAccessBlock::or),
             cors: self.cors,

@@ -17,9 +17,29 @@ use crate::{Answer, Call};
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
 impl Call {
+    /// The ACL that an upload, a form or a copy gives its object.
+    pub(crate) fn acl_of_new_object(&self, config: &BucketConfig) -> Result<Option<Acl>, ApiError> {
+        if self.is_acl_ignored(config) {
+            return Ok(None);
+        }
+        Ok(self.wants_public(config)?.map(object_acl))
+    }
+
+    fn is_acl_ignored(&self, config: &BucketConfig) -> bool {
+        config.ignores_acls && self.own_acl().is_none()
+    }
+
+    fn own_acl(&self) -> Option<&str> {
+        self.header(OWN_ACL).filter(|acl| !acl.is_empty())
+    }
+
+    fn canned_acl(&self) -> Option<&str> {
+        self.own_acl().or_else(|| self.header_or_query("x-amz-acl"))
+    }
+
     /// Whether the request's canned ACL is public or private; `None` if it has none, or one that changes nothing.
-    pub(crate) fn wants_public(&self, config: &BucketConfig) -> Result<Option<bool>, ApiError> {
-        match self.header_or_query("x-amz-acl") {
+    pub(super) fn wants_public(&self, config: &BucketConfig) -> Result<Option<bool>, ApiError> {
+        match self.canned_acl() {
             None | Some("" | "bucket-owner-full-control" | "bucket-owner-read") => Ok(None),
             Some("private") => Ok(Some(false)),
             Some("public-read" | "public-read-write" | "authenticated-read") if config.access_block().block_acls => {
@@ -33,8 +53,23 @@ impl Call {
 
     /// The same for a request that sets an ACL, which may also list its grants.
     fn sets_public(&self, config: &BucketConfig, policy: Option<dto::AccessControlPolicy>) -> Result<Option<bool>, ApiError> {
-        let Some(policy) = policy else { return self.wants_public(config) };
-        if self.header_or_query("x-amz-acl").is_some_and(|canned| !canned.is_empty()) {
+        let is_public = match policy {
+            Some(policy) => Some(self.grants_public(policy)?),
+            None => self.wants_public(config)?,
+        };
+        // MinIO refuses this request too.
+        if is_public == Some(true) && self.is_acl_ignored(config) {
+            return Err(api_error!(
+                NotImplemented,
+                "This bucket ignores ACLs. `gossip-cdn bucket set BUCKET --ignore-acls false` changes that."
+            ));
+        }
+        Ok(is_public)
+    }
+
+    /// Whether a list of grants lets everybody read.
+    fn grants_public(&self, policy: dto::AccessControlPolicy) -> Result<bool, ApiError> {
+        if self.canned_acl().is_some_and(|canned| !canned.is_empty()) {
             return Err(api_error!(InvalidRequest, "A request may have a canned ACL or a list of grants, but not both."));
         }
         if policy.owner.and_then(|owner| owner.id).is_some_and(|id| !id.is_empty() && Some(id) != self.owner().id) {
@@ -47,7 +82,7 @@ impl Call {
         let is_owner = |to: &dto::Grantee| to.type_.as_str() == dto::Type::CANONICAL_USER && to.id == self.owner().id;
         let (own, others): (Vec<_>, Vec<_>) = grants.iter().partition(|grant| is_to(grant, "FULL_CONTROL", &is_owner));
         let is_supported = !own.is_empty() && others.iter().all(|grant| is_to(grant, "READ", &|to| to.uri.as_deref() == Some(EVERYBODY)));
-        if is_supported { Ok(Some(!others.is_empty())) } else { Err(unsupported()) }
+        if is_supported { Ok(!others.is_empty()) } else { Err(unsupported()) }
     }
 
     fn grants(&self, is_public: bool) -> Option<Vec<dto::Grant>> {
@@ -61,7 +96,7 @@ impl Call {
 }
 
 /// The ACL that makes an object public or private.
-pub(crate) fn object_acl(is_public: bool) -> Acl {
+fn object_acl(is_public: bool) -> Acl {
     if is_public { Acl::PublicRead } else { Acl::Private }
 }
 
@@ -116,6 +151,14 @@ pub(crate) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -
             .ok_or_else(|| api_error!(InvalidRequest, "The request needs a canned ACL or a list of grants."))?;
         return Ok(S3Response::new(Default::default()));
     };
+    // Even where ACLs are ignored, `private` closes an object that an earlier ACL has opened.
+    if call.is_acl_ignored(&bucket.config) {
+        let id = version.or(current).ok_or_else(ApiError::no_key)?;
+        let (_, stored) = call.service.buckets.version(&input.bucket, &input.key, id)?.ok_or_else(ApiError::no_version)?;
+        if stored.object().is_some_and(|object| object.acl != Some(Acl::PublicRead)) {
+            return Ok(S3Response::new(Default::default()));
+        }
+    }
     call.audit(format!("public={}", acl == Acl::PublicRead));
     let action = Action::Annotate { version, annotation: Annotation::Acl(acl) };
     call.annotate(&bucket, &input.key, action).await

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use gossip_cdn_schema::buckets::import::IMPORT_HEADER;
+use gossip_cdn_schema::headers::OWN_ACL;
 
 use super::{Parameter, Parameters, Place};
 use crate::REGION;
@@ -20,7 +21,7 @@ const TABLE: &[(&str, Parameters)] = &[
     ("GetBucketAcl", &[&[query("acl")]]),
     ("PutBucketAcl", &[&[query("acl")], CHECKSUM, ACL]),
     ("GetObjectAcl", &[&[query("acl"), VERSION]]),
-    ("PutObjectAcl", &[&[query("acl"), VERSION], CHECKSUM, ACL]),
+    ("PutObjectAcl", &[IMPORT, &[query("acl"), VERSION, header(OWN_ACL)], CHECKSUM, ACL]),
     ("GetPublicAccessBlock", &[&[query("publicAccessBlock")]]),
     ("PutPublicAccessBlock", &[&[query("publicAccessBlock")], CHECKSUM, ACCESS_BLOCK]),
     ("DeletePublicAccessBlock", &[&[query("publicAccessBlock")]]),
@@ -163,6 +164,7 @@ const NEW_OBJECT: &[Parameter] = &[
     header_or_query("expires"),
     header_or_query("x-amz-meta-"),
     header_or_query("x-amz-acl"),
+    header(OWN_ACL),
     header_or_query("x-amz-tagging"),
     header_or_query("x-amz-object-lock-mode"),
     header_or_query("x-amz-object-lock-retain-until-date"),

@@ -21,6 +21,8 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
     let is_strong = may_be_strong && !after.is_eventual;
     if block.block_acls && opens || block.block_policy && has_new_policy {
         Err(Denial::PublicAccessBlocked.into())
+    } else if after.ignores_acls && after.allows_public_uploads {
+        refuse("A bucket that ignores ACLs cannot have public uploads. Set either --ignore-acls or --public-uploads to false.")
     } else if after.versioning.is_some() && !is_strong {
         refuse("Only a strong bucket can keep versions, and a bucket that has kept versions stays strong.")
     } else if !after.events.is_empty() && !is_strong {

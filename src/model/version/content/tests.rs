@@ -98,6 +98,7 @@ fn bucket() -> BucketSettings {
         public: ["img/".to_owned()].into(),
         is_listable: true,
         allows_public_uploads: true,
+        ignores_acls: true,
         policy: Some(Policy { text: "{}".into(), read: texts(), list: texts(), read_versions: texts() }),
         public_access_block: Some(PublicAccessBlock { block_acls: true, ignore_acls: true, block_policy: true, ignore_policy: true }),
         cors: Some(CorsRules(vec![cors])),
