@@ -271,7 +271,7 @@ async fn refused_hosts(client: &Client) -> Option<Finding> {
 }
 
 async fn unfinished_imports(client: &Client) -> Option<Finding> {
-    let ImportsResponse { imports } = client.json("/-/imports?stale").await.ok()?;
+    let ImportsResponse { imports, .. } = client.json("/-/imports?stale").await.ok()?;
     let running =
         Vec::from_iter(imports.iter().filter(|(_, state)| state.is_running).map(|(name, state)| format!("{name} from {}", state.source)));
     let detail = format!("nothing expires and no events are sent until these imports end: {}", running.join(", "));

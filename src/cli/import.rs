@@ -41,6 +41,7 @@ use tokio::time::Instant;
 
 use self::copy::Copier;
 use self::pass::{Counts, Findings, Mode, Pass};
+use self::settings::Merge;
 use self::source::{Source, SourceBucket};
 use self::target::TargetBucket;
 use super::client::Client;
@@ -60,6 +61,9 @@ pub struct ImportArgs {
     /// Import only this bucket; can be repeated [default: all]
     #[arg(long = "bucket", value_name = "NAME")]
     buckets: Vec<String>,
+    /// Import into this bucket although it has objects, public access or lifecycle rules here; can be repeated
+    #[arg(long, value_name = "NAME")]
+    merge: Vec<String>,
     /// Also import the users and service accounts in this file from `mc admin cluster iam export`, with their secrets
     #[arg(long, value_name = "ZIP")]
     users: Option<PathBuf>,
@@ -94,6 +98,8 @@ struct Import<'a> {
     source: Source,
     /// The buckets that the user has named.
     chosen: Vec<String>,
+    /// The existing buckets into which the user has agreed to import.
+    merged: Vec<String>,
     transfers: usize,
     follows: bool,
     is_same_source: bool,
@@ -111,11 +117,11 @@ struct Import<'a> {
 type Buckets = BTreeMap<String, Findings>;
 
 pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
-    let ImportArgs { url, buckets, users, follow, dry_run, yes, same_source, abandon, transfers, region, connection } = arguments;
+    let ImportArgs { url, buckets, merge, users, follow, dry_run, yes, same_source, abandon, transfers, region, connection } = arguments;
     let client = connection.admin().await?;
-    let states = states(&client).await?;
+    let here = imports(&client).await?;
     if abandon {
-        return abandon_all(screen, &client, url.trim_end_matches('/'), &buckets, states).await;
+        return abandon_all(screen, &client, url.trim_end_matches('/'), &buckets, here.imports).await;
     }
     let server = RemoteServer::new(&url, region)?;
     let accounts = users.map(|file| users::read(&file, &server.key.id)).transpose()?.unwrap_or_default();
@@ -124,6 +130,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
         client,
         source: Source::new(server),
         chosen: buckets,
+        merged: merge,
         transfers: transfers.into(),
         follows: follow,
         is_same_source: same_source,
@@ -137,9 +144,16 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
     for name in import.bucket_names().await? {
         let bucket =
             import.source.bucket(&name).await.map_err(|error| CommandError::Failed(format!("{}: {}", printable(&name), error.text)))?;
-        import.admit(&bucket, states.get(&name)).await?;
+        match import.check_existing(&name, &here).await {
+            // The rest of the dry run shows what the merge would do.
+            Err(CommandError::Usage(why)) if dry_run => import.report(&name, &why),
+            checked => checked?,
+        }
+        import.admit(&bucket, here.imports.get(&name)).await?;
     }
-    users::issue(&import, accounts, dry_run).await?;
+    let is_from_source = |name: &String| here.imports.get(name).is_some_and(|state| state.source == import.source.url());
+    let own_buckets = Vec::from_iter(here.buckets.keys().filter(|name| !is_from_source(name) || import.merged.contains(name)).cloned());
+    users::issue(&import, accounts, &own_buckets, dry_run).await?;
     if dry_run {
         let Counts { listed, copied, bytes: size, changed } = import.pass(Mode::DryRun, &mut Buckets::new()).await?;
         screen.note(&format!("would copy {copied} of {listed} versions ({}), and change {changed}", bytes(size)));
@@ -155,8 +169,8 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
     }
 }
 
-async fn states(client: &Client) -> Result<BTreeMap<String, ImportState>, CommandError> {
-    Ok(client.change::<ImportsResponse>(Method::GET, "/-/imports").await?.imports)
+async fn imports(client: &Client) -> Result<ImportsResponse, CommandError> {
+    client.change(Method::GET, "/-/imports").await
 }
 
 async fn abandon_all(screen: &Screen, client: &Client, url: &str, chosen: &[String], mut states: BTreeMap<String, ImportState>) -> Outcome {
@@ -203,7 +217,7 @@ impl Import<'_> {
     }
 
     async fn end(&self, buckets: Buckets) -> Result<(), CommandError> {
-        let mut states = states(&self.client).await?;
+        let mut states = imports(&self.client).await?.imports;
         let mut unfinished = Vec::new();
         for (name, findings) in buckets {
             for what in findings.lacking.take() {
@@ -234,14 +248,13 @@ impl Import<'_> {
     async fn pass(&self, mode: Mode, buckets: &mut Buckets) -> Result<Counts, CommandError> {
         let began = Instant::now();
         let counts = RefCell::default();
-        let mut states = states(&self.client).await?;
         let names = self.bucket_names().await?;
         for gone in buckets.keys().filter(|name| mode == Mode::Last && !names.contains(name)) {
             self.report(gone, "the source has removed this bucket; it stays here");
         }
         for name in names {
             let findings = buckets.entry(name.clone()).or_default();
-            if let Err(error) = Box::pin(self.pass_bucket(mode, &name, states.remove(&name), findings, &counts)).await {
+            if let Err(error) = Box::pin(self.pass_bucket(mode, &name, findings, &counts)).await {
                 findings.is_unfinished.update(|before| before || mode != Mode::Follow);
                 self.on_lacking(mode, &name, &error.text);
             }
@@ -258,25 +271,48 @@ impl Import<'_> {
         Ok(counts)
     }
 
-    async fn pass_bucket(
-        &self,
-        mode: Mode,
-        name: &str,
-        state: Option<ImportState>,
-        findings: &Findings,
-        counts: &RefCell<Counts>,
-    ) -> Result<(), S3Error> {
+    async fn pass_bucket(&self, mode: Mode, name: &str, findings: &Findings, counts: &RefCell<Counts>) -> Result<(), S3Error> {
         check_place(name, "").map_err(S3Error::other)?;
         let source = self.source.bucket(name).await?;
         let target = TargetBucket { client: &self.client, name };
         if mode != Mode::Compare {
-            self.admit(&source, state.as_ref()).await?;
-            let mut state = if mode == Mode::DryRun { None } else { Some(self.begin(&target, state).await?) };
-            for what in settings::copy(&source, &target, state.as_mut()).await? {
+            // The earlier buckets may have taken hours, in which somebody may have created this one.
+            let here = imports(&self.client).await?;
+            let before = here.imports.get(name).cloned();
+            self.admit(&source, before.as_ref()).await?;
+            let is_dry_run = mode == Mode::DryRun;
+            let state = if is_dry_run {
+                before.unwrap_or_default()
+            } else {
+                self.check_existing(name, &here).await?;
+                self.begin(&target, before).await?
+            };
+            let merge =
+                Merge { import: self, source: &source, target: &target, existing: here.buckets.get(name).copied(), state, is_dry_run };
+            for what in Box::pin(merge.run()).await? {
                 self.on_lacking(mode, name, &what);
             }
         }
-        Pass { import: self, copier: Copier { source: &source, target: &target, bar: &self.bar }, mode, findings, counts }.run().await
+        let copier = Copier { source: &source, target: &target, bar: &self.bar };
+        let result = Pass { import: self, copier, mode, findings, counts }.run().await;
+        findings.lacking.borrow_mut().extend(source.lost_acls.take());
+        result
+    }
+
+    /// Fails if an import would begin in a bucket that is in use here, unless the user has agreed to that.
+    async fn check_existing(&self, name: &str, here: &ImportsResponse) -> Result<(), CommandError> {
+        let Some(existing) = here.buckets.get(name) else { return Ok(()) };
+        let state = here.imports.get(name);
+        if state.is_some_and(|state| state.is_running) || self.merged.iter().any(|merged| merged == name) {
+            return Ok(());
+        }
+        let target = TargetBucket { client: &self.client, name };
+        match Box::pin(settings::conflict(&target, *existing, state)).await? {
+            None => Ok(()),
+            Some(why) => Err(CommandError::Usage(printable(&format!(
+                "the bucket {name} exists here: {why}. Add --merge {name} to import into it anyway, or choose other buckets with --bucket"
+            )))),
+        }
     }
 
     /// Fails unless the user agrees to what cannot be undone.

@@ -11,6 +11,7 @@ use crate::blocks::upload::Upload;
 use crate::bucket::{BucketSettings, Incarnation};
 use crate::ids::{BlobId, ContentHash};
 use crate::object::edit::Edit;
+use crate::object::import::Insertion;
 use crate::owner::system::SystemRecord;
 use crate::record::Record;
 use crate::record::json;
@@ -47,8 +48,8 @@ pub enum Cause {
     Copy,
     /// A lifecycle rule.
     Lifecycle,
-    /// An import from another server. It gives way to every other write.
-    Import,
+    /// An import from another server. It gives way to every other write. With an insertion, it adds an earlier version.
+    Import(Option<Insertion>),
 }
 
 /// The text tells changes apart, and is part of the names of requests.

@@ -158,12 +158,13 @@ pub trait Store {
     /// All committed pins. Read once at a start.
     fn pins(&self) -> Result<Vec<Pin>, StoreError>;
 
-    /// The ids of at most `limit` committed archived versions of a key, the newest first.
-    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
+    /// The ids of at most `limit` committed archived versions of a key from before that stamp, the newest first.
+    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, before: Stamp, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
         let records = self.records(first_key(KeyHash(0)), usize::MAX, usize::MAX)?;
         let winners = records.iter().filter(|(at, _)| at.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner());
         let mut versions: Vec<_> =
             winners.filter(|winner| winner.content.is_archived() && winner.content.place() == Some((bucket, key))).collect();
+        versions.retain(|version| version.written() < before);
         versions.sort_by_key(|version| version.written());
         Ok(versions.iter().rev().take(limit).filter_map(|version| version.content.version_id()).collect())
     }

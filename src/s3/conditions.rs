@@ -90,8 +90,8 @@ pub(super) fn write_options(call: &Call, condition: Condition) -> WriteOptions {
 }
 
 fn cause_of(call: &Call) -> Option<Cause> {
-    if call.import.get().is_some() {
-        Some(Cause::Import)
+    if let Some(import) = call.import.get() {
+        Some(Cause::Import(import.insertion))
     } else if call.form.get().is_some() {
         Some(Cause::Form)
     } else {

@@ -37,8 +37,8 @@ impl gossip_cdn_protocol::Store for Store {
             || !self.archived_objects(owner, bucket, None, 1)?.is_empty())
     }
 
-    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
-        Ok(self.archived_objects(owner, bucket, Some(key), limit)?.iter().map(|version| version.id).collect())
+    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, before: Stamp, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
+        Ok(self.archived_before(owner, bucket, key, before, limit)?.iter().map(|version| version.id).collect())
     }
 
     fn time_memory(&self) -> Result<TimeMemory, StoreError> {

@@ -1,9 +1,10 @@
 """Leaves a real MinIO: its data, its users, and the tools around it.
 
 Needs these packages of conda-forge on PATH: minio-server, minio-client, opentofu, terraform-provider-aws, rclone and
-age (1.3 or later). `BINARY` names the build, and `OBJECTS` their number: `tests/s3/run switch.py -v`.
+age (1.3 or later), and nginx. `BINARY` names the build, and `OBJECTS` their number: `tests/s3/run switch.py -v`.
 """
 
+import datetime
 import io
 import itertools
 import json
@@ -24,15 +25,19 @@ from botocore.exceptions import ClientError
 from harness import Connection, now, wait_until
 from inventory import differences, inventory
 from load import free_address
-from nodes import FOLDER, KEY, MIB, SECRET, Node, client, network, send
+from nodes import FOLDER, KEY, MIB, SECRET, Node, WithBucket, client, network, send
 from receiver import Receiver
-from test_import import REMOTE, TOMORROW, Following, public
+from test_import import REMOTE, TOMORROW, AnySource, Following, public
+from test_lists import document, names, versions
 
 Node.binary = os.environ.get("BINARY", Node.binary)
 OBJECTS = int(os.environ.get("OBJECTS", 20_000))
 BUCKETS = "plain", "versions", "locked", "suspended", "web"
 ODD_KEYS = "a b+c%41", "a-b", "a.b", "a/b", "a/", "a0", "ü/<&>?#", "a=b;c,d", "~*'()"
 OLD_SECRET = "an old+secret/1"
+NGINX = """daemon off; master_process off; pid nginx.pid; events {}
+http { access_log off; client_body_temp_path body; proxy_temp_path proxy;
+server { listen %s; location / { proxy_pass %s; proxy_set_header Host $http_host; } } }"""
 PLAN = """
 terraform {
   required_providers {
@@ -134,15 +139,100 @@ class WithPrograms(unittest.TestCase):
         wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
         return nodes
 
+    def start_minio(self):
+        """Returns its URL. mc knows it as `old`."""
+        address = "%s:%s" % free_address()
+        self.serve(address, "/minio/health/cluster", "minio", "server", "minio", "--address", address, MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off")
+        os.environ["MC_HOST_old"] = f"http://{KEY}:{SECRET}@{address}"
+        return f"http://{address}"
+
+
+class FromMinio(AnySource, WithPrograms, WithBucket):
+    def setUp(self):
+        WithPrograms.setUp(self)
+        WithBucket.setUp(self)
+        self.source_url = self.start_minio()
+        self.old, self.new = client(self.source_url), self.b.s3
+        self.old.create_bucket(Bucket=self.bucket)
+
+    def make_source_ignore_acls(self):
+        """MinIO always does."""
+
+    def test_a_latest_version_that_the_node_refuses_uncovers_no_earlier_one(self):
+        self.enable_versions()
+        draft = self.put(self.old, "key", b"draft")
+        link = self.old.generate_presigned_url("put_object", self.at)
+        self.assertEqual(send("PUT", link, b"final", {"Content-Disposition": b"caf\xe9"}).status, 200)
+        for _ in range(2):
+            self.run_import(1)
+            self.assertEqual((self.shown(), self.read(VersionId=draft)), (None, b"draft"))
+
+
+class FromMinioBehindNginx(FromMinio):
+    def setUp(self):
+        super().setUp()
+        address = "%s:%s" % free_address()
+        (self.folder / "nginx.conf").write_text(NGINX % (address, self.source_url))
+        self.serve(address, "/minio/health/live", "nginx", "-e", "stderr", "-p", ".", "-c", "nginx.conf")
+        self.source_url = f"http://{address}"
+
+
+class BesideMinio(WithPrograms):
+    """Gives MinIO and a node the same input, and compares the results."""
+
+    def setUp(self):
+        super().setUp()
+        node = self.new_network()[0]
+        os.environ["MC_HOST_new"] = f"http://{KEY}:{SECRET}@{node.authority}"
+        self.urls = {"old": self.start_minio(), "new": node.url}
+
+    def listed(self, *words):
+        lines = map(json.loads, self.say("mc", "ls", "--json", *words).splitlines())
+        return [[line.get(name) for name in ("key", "size", "etag", "versionOrdinal", "isDeleteMarker")] for line in lines]
+
+    def transcript(self, alias):
+        s3, docs, times = client(self.urls[alias]), f"{alias}/docs", []
+        self.say("mc", "mb", "--with-versioning", docs)
+        for key, body in ("a", b"1"), ("b", b"22"), ("a", None), ("a", b"333"), ("d/c", b"4"), ("a", b"55555"), ("d/c", None):
+            s3.put_object(Bucket="docs", Key=key, Body=body) if body else s3.delete_object(Bucket="docs", Key=key)
+            latest = max(entry.findtext("LastModified") for entry in versions(f"{self.urls[alias]}/docs"))
+            times.append((datetime.datetime.fromisoformat(latest) + datetime.timedelta(microseconds=500)).isoformat())
+        seen = {"raw": [(entry.tag, entry.findtext("Key"), entry.findtext("IsLatest")) for entry in versions(f"{self.urls[alias]}/docs")]}
+        seen["pages"] = [names(document(f"{self.urls[alias]}/docs?{query}")) for query in ("max-keys=1", "list-type=2&max-keys=1")]
+        seen["versions"] = self.listed("--versions", docs), self.listed("--versions", "-r", docs)
+        seen["rewound"] = [self.listed("-r", "--rewind", at, docs) for at in times]
+        self.assertEqual([self.say("mc", "cat", "--rewind", times[step], f"{docs}/a") for step in (0, 3, 6)], ["1", "333", "55555"])
+        self.say("mc", "rm", "-r", "--force", docs)
+        seen["removed"] = self.listed("--versions", "-r", docs)
+        self.say("mc", "undo", "-r", "--force", docs)
+        seen["undone"] = self.listed("--versions", "-r", docs)
+        self.assertEqual(self.say("mc", "cat", f"{docs}/a", f"{docs}/b"), "5555522")
+        self.say("mc", "undo", "--last", "3", f"{docs}/a")
+        seen["undone further"] = self.listed("--versions", "-r", docs)
+        self.assertEqual(self.say("mc", "cat", f"{docs}/a"), "1")
+        return seen
+
+    def test_mc_lists_rewinds_and_undoes_alike(self):
+        self.assertEqual(self.transcript("old"), self.transcript("new"))
+
+    def test_mc_undoes_a_delete_of_more_than_a_page(self):
+        for alias, url in self.urls.items():
+            self.say("mc", "mb", "--with-versioning", f"{alias}/many")
+            s3 = client(url)
+            with ThreadPoolExecutor(8) as pool:
+                # The second version of the first key makes a page end between a marker and its version.
+                list(pool.map(lambda number: s3.put_object(Bucket="many", Key=f"{number:03}", Body=b"x"), [0, *range(510)]))
+            before = self.listed("--versions", f"{alias}/many")
+            self.say("mc", "rm", "-r", "--force", f"{alias}/many")
+            self.say("mc", "undo", "-r", "--force", f"{alias}/many")
+            self.assertEqual(self.listed("--versions", f"{alias}/many"), before, alias)
+
 
 class Minio(WithPrograms):
     def setUp(self):
         super().setUp()
-        address = "%s:%s" % free_address()
-        self.serve(address, "/minio/health/cluster", "minio", "server", "minio", "--address", address, MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off")
-        self.url = f"http://{address}"
+        self.url = self.start_minio()
         self.old = client(self.url)
-        os.environ["MC_HOST_old"] = f"http://{KEY}:{SECRET}@{address}"
 
     def admin(self, words, *more):
         self.say("mc", "admin", *words.split(), "old", *more)
@@ -304,6 +394,19 @@ class Minio(WithPrograms):
                     self.assertRaisesRegex(ClientError, "InvalidAccessKeyId", client(node.url, user, OLD_SECRET).list_buckets)
                 else:
                     self.assertEqual(self.allowed(node.url, user), self.allowed(self.url, user))
+
+    def test_imported_users_publish_nothing_and_their_other_buckets_are_named(self):
+        self.old.create_bucket(Bucket="one")
+        self.add_users("readwrite", "objects")
+        node = self.new_network()[0]
+        node.s3.create_bucket(Bucket="ours")
+        for flags in ["--dry-run", *self.export_users()], ["--users", self.folder / "old-iam-info.zip"]:
+            said = node.command("import", self.url, *flags, **REMOTE).stderr
+            self.assertRegex(said, "warning: key readwrite: .* ours")
+            self.assertNotIn("warning: key objects", said)
+        for url, user in itertools.product([self.url, node.url], ["readwrite", "objects"]):
+            client(url, user, OLD_SECRET).put_object(Bucket="one", Key=user, Body=b"x", ACL="public-read")
+            self.assertIn(send("GET", f"{url}/one/{user}").status, (401, 403))
 
     def test_a_network_is_restored_from_its_encrypted_backup(self):
         nodes, mark = self.new_network(), "confidential"

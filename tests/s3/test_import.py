@@ -2,16 +2,19 @@
 
 import datetime
 import functools
+import http.server
 import io
 import json
 import os
 import signal
 import subprocess
+import threading
 
 from harness import wait_until
 from inventory import differences, inventory
-from nodes import FOLDER, KEY, MIB, SECRET, Node, WithBucket, send, signed
+from nodes import FOLDER, KEY, MIB, SECRET, Node, WithBucket, client, post, send, signed
 from receiver import Receiver
+from test_lists import versions
 
 REMOTE = {"GOSSIP_CDN_REMOTE_KEY": f"{KEY}:{SECRET}"}
 TOMORROW = datetime.datetime.now(datetime.UTC).replace(microsecond=0) + datetime.timedelta(1)
@@ -45,28 +48,215 @@ class Following:
         self.process.wait()
 
 
-class Import(WithBucket):
-    def setUp(self):
-        super().setUp()
-        self.old, self.new = source().s3, self.b.s3
-        self.old.create_bucket(Bucket=self.bucket)
+class RefusingProxy(http.server.ThreadingHTTPServer):
+    """Passes reads on to a server, but answers 403 if their target contains one of the texts in `refused`."""
+
+    request_queue_size = 64
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.server.on_request()
+            if any(text in self.path for text in self.server.refused):
+                return self.send_error(403)
+            answer = send(self.command, self.server.upstream + self.path, headers=self.headers)
+            self.send_response(answer.status)
+            for name, value in answer.getheaders():
+                if name.lower() not in ("server", "date", "connection", "transfer-encoding"):
+                    self.send_header(name, value)
+            self.send_header("Connection", "close")
+            self.end_headers()
+            self.wfile.write(answer.data)
+
+        do_HEAD = do_GET
+
+        def log_message(self, *_):
+            pass
+
+    def __init__(self, test, upstream):
+        super().__init__(("127.0.0.1", 0), self.Handler)
+        self.upstream, self.refused, self.on_request = upstream, [], lambda: None
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+        test.addCleanup(self.server_close)
+        test.addCleanup(self.shutdown)
+
+
+class AnySource:
+    """The tests that hold for every kind of source. `self.old` is a client of the one at `self.source_url`."""
 
     def run_import(self, code, *flags, url=None):
-        ended = self.a.command("import", url or source().url, "--bucket", self.bucket, *flags, **REMOTE)
+        ended = self.a.command("import", url or self.source_url, "--bucket", self.bucket, *flags, **REMOTE)
         self.assertEqual(ended.returncode, code, ended.stdout + ended.stderr)
         return ended.stdout + ended.stderr
-
-    def follow(self):
-        following = Following(self.a, source().url, "--bucket", self.bucket, "--yes")
-        self.addCleanup(following.kill)
-        following.catch_up()
-        return following
 
     def put(self, s3, key, body=b"old", **more):
         return s3.put_object(Bucket=self.bucket, Key=key, Body=body, **more).get("VersionId")
 
     def assert_equal_buckets(self):
         self.assertEqual(differences(inventory(self.old, self.bucket), inventory(self.new, self.bucket)), [])
+        old, new = ([entry.findtext("VersionId") for entry in versions(f"{url}/{self.bucket}")] for url in (self.source_url, self.b.url))
+        self.assertEqual(old, new)
+
+    def anonymous(self, *keys):
+        return [send("GET", f"{self.a.url}/{self.bucket}/{key}").status for key in keys]
+
+    def shown(self):
+        answer = send("GET", self.url, headers=signed("GET", self.url))
+        return None if answer.status == 404 else answer.data
+
+    def enable_versions(self):
+        self.old.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+
+    def publish_and_expire(self):
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "*"))
+        rule = {"ID": "all", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 7}}
+        self.old.put_bucket_lifecycle_configuration(Bucket=self.bucket, LifecycleConfiguration={"Rules": [rule]})
+
+    def assert_untouched(self, key):
+        self.assertEqual(self.anonymous(key, ""), [401, 401])
+        self.assertNotIn("Expiration", self.new.head_object(Bucket=self.bucket, Key=key))
+        self.refused("NoSuchLifecycleConfiguration", self.new.get_bucket_lifecycle_configuration, Bucket=self.bucket)
+
+    def test_late_versions_go_below_a_locked_latest_one(self):
+        self.old.delete_bucket(Bucket=self.bucket)
+        self.old.create_bucket(Bucket=self.bucket, ObjectLockEnabledForBucket=True)
+        rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+        self.old.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+        drafts = [self.put(self.old, "key", b"draft %d" % number) for number in range(4)]
+        self.old.delete_object(**self.at)
+        self.put(self.old, "key", b"final")
+        proxy, seen = RefusingProxy(self, self.source_url), set()
+        proxy.on_request = lambda: seen.add(self.shown())
+        for proxy.refused in [drafts[0], drafts[2], drafts[3]], [drafts[3]], []:
+            self.run_import(1 if proxy.refused else 0, "--yes", url=proxy.url)
+            self.assertEqual(self.shown(), b"final")
+        self.assertEqual(seen, {None, b"final"})
+        self.assert_equal_buckets()
+
+    def test_a_key_shows_nothing_while_its_latest_version_is_missing(self):
+        proxy = RefusingProxy(self, self.source_url)
+        self.put(self.old, "key", b"first")
+        self.run_import(0, url=proxy.url)
+        self.put(self.old, "key", b"null")
+        proxy.refused = ["/key?"]
+        self.run_import(1, url=proxy.url)
+        self.assertIsNone(self.shown())
+        self.enable_versions()
+        for body in b"draft", b"final":
+            proxy.refused = [self.put(self.old, "key", body)]
+            self.run_import(1, url=proxy.url)
+            self.assertIsNone(self.shown())
+            self.assertEqual(self.read(VersionId="null"), b"null")
+            proxy.refused = []
+            self.run_import(0, url=proxy.url)
+            self.assertEqual(self.shown(), body)
+            self.assert_equal_buckets()
+
+    def test_a_deleted_key_stays_deleted_until_a_client_removes_its_marker(self):
+        self.enable_versions()
+        self.put(self.old, "key")
+        upload = self.at | {"UploadId": self.old.create_multipart_upload(**self.at)["UploadId"]}
+        body = os.urandom(2 * MIB)
+        part = {"PartNumber": 1, "ETag": self.old.upload_part(**upload, PartNumber=1, Body=body)["ETag"]}
+        self.old.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+        marker = self.old.delete_object(**self.at)["VersionId"]
+        self.run_import(0)
+        self.assertIsNone(self.shown())
+        self.assert_equal_buckets()
+        self.new.delete_object(**self.at, VersionId=marker)
+        self.assertEqual(self.shown(), body)
+
+    def test_objects_from_before_are_neither_published_nor_expired(self):
+        self.publish_and_expire()
+        self.assertRegex(self.run_import(0, "--dry-run"), "would set policy.*GetObject.*\n.*would set lifecycle.*>7<")
+        self.put(self.new, "ours")
+        self.put(self.old, "theirs")
+        self.assertIn("--merge", self.run_import(1, "--dry-run"))
+        self.assertIn("it has objects", self.run_import(2, "--yes"))
+        self.assertEqual(self.keys(), ["ours"])
+        self.assertNotIn(self.bucket, self.a.ask("GET", "/-/imports")["imports"])
+        self.assertRegex(self.run_import(1, "--merge", self.bucket), "setting policy.*\n.*setting lifecycle")
+        self.assertEqual(self.keys(), ["ours", "theirs"])
+        self.assert_untouched("ours")
+
+    def test_a_repeated_import_does_not_publish_what_clients_wrote_since(self):
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "pub/*"))
+        self.run_import(0)
+        self.put(self.new, "ours")
+        self.run_import(0)
+        self.publish_and_expire()
+        self.run_import(1)
+        self.assert_untouched("ours")
+
+    def test_private_objects_do_not_go_into_a_public_bucket_unasked(self):
+        self.put(self.old, "key")
+        self.a.output("bucket", "public", self.bucket)
+        self.assertIn("could publish the copies", self.run_import(2))
+        self.assertEqual(self.keys(), [])
+
+    def test_a_bucket_ignores_acls_as_its_source_did(self):
+        self.make_source_ignore_acls()
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "pub/*"))
+        self.run_import(0)
+        s3, bucket = self.a.s3, {"Bucket": self.bucket}
+        self.put(s3, "key", ACL="public-read")
+        self.put(client(self.a.url, *self.a.issue("get,put,delete")), "by-user", ACL="public-read-write")
+        s3.copy_object(**bucket, Key="copy", CopySource=self.at, ACL="public-read")
+        self.assertEqual(post(s3.generate_presigned_post(self.bucket, "form", {"acl": "public-read"}, [{"acl": "public-read"}]), b"x"), 204)
+        self.refused("NotImplemented", s3.put_object_acl, **self.at, ACL="public-read")
+        self.refused("NotImplemented", s3.put_bucket_acl, **bucket, ACL="public-read")
+        link = s3.generate_presigned_url("put_object", self.at)
+        self.assertEqual(send("PUT", link, b"x", {"x-amz-gossip-acl": "public-read"}).status, 403)
+        self.put(s3, "pub/a", ACL="private")
+        s3.put_object_acl(**bucket, Key="pub/a", ACL="private")
+        self.assertEqual(self.anonymous("key", "by-user", "copy", "form", "pub/a"), [401, 401, 401, 401, 200])
+
+        self.a.output("bucket", "set", self.bucket, "--ignore-acls", "false")
+        self.run_import(0)
+        self.put(s3, "open", ACL="public-read")
+        self.put(s3, "pub/closed", ACL="private")
+        self.assertEqual(self.anonymous("key", "open"), [401, 200])
+        self.a.output("bucket", "set", self.bucket, "--ignore-acls", "true")
+        self.a.output("cp", f"{self.bucket}/pub/closed", f"{self.bucket}/pub/copy")
+        s3.put_object_acl(**bucket, Key="open", ACL="private")
+        self.assertEqual(self.anonymous("pub/closed", "pub/copy", "open"), [401, 401, 401])
+
+
+class Import(AnySource, WithBucket):
+    def setUp(self):
+        super().setUp()
+        self.old, self.new, self.source_url = source().s3, self.b.s3, source().url
+        self.old.create_bucket(Bucket=self.bucket)
+
+    def make_source_ignore_acls(self):
+        source().output("bucket", "set", self.bucket, "--ignore-acls", "true")
+
+    def follow(self, *flags):
+        following = Following(self.a, source().url, "--bucket", self.bucket, "--yes", *flags)
+        self.addCleanup(following.kill)
+        following.catch_up()
+        return following
+
+    def test_acls_count_where_they_did_and_what_the_source_closes_is_closed(self):
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "pub/*"))
+        self.put(self.old, "pub/a")
+        self.put(self.old, "key", ACL="public-read")
+        self.run_import(0)
+        self.put(self.a.s3, "ours", ACL="public-read")
+        self.assertEqual(self.anonymous("pub/a", "key", "ours"), [200, 200, 200])
+        self.old.delete_bucket_policy(Bucket=self.bucket)
+        self.old.put_object_acl(**self.at, ACL="private")
+        self.run_import(0)
+        self.assertEqual(self.anonymous("pub/a", "key", "ours"), [401, 401, 200])
+
+    def test_a_version_whose_acl_is_refused_is_copied_as_private(self):
+        self.enable_versions()
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "*"))
+        self.put(self.old, "key", ACL="private")
+        proxy = RefusingProxy(self, self.source_url)
+        proxy.refused = ["acl=&versionId"]
+        self.assertIn("some ACLs", self.run_import(1, url=proxy.url))
+        self.assertEqual((self.shown(), self.anonymous("key")), (b"old", [401]))
 
     def test_versions_settings_tags_and_locks_are_kept_and_followed(self):
         old, bucket = self.old, {"Bucket": self.bucket}
@@ -99,10 +289,11 @@ class Import(WithBucket):
         self.assertIn("copied 0 versions", self.run_import(0, "--yes"))
 
     def test_what_a_client_has_done_here_stays(self):
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "pub/*"))
+        self.run_import(0)
         for key in "before", "deleted", "gone", "replaced":
             self.put(self.old, key)
         self.put(self.new, "before", b"new")
-        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "pub/*"))
         following = self.follow()
         self.new.delete_bucket_policy(Bucket=self.bucket)
         for key in "replaced", "own":
@@ -135,7 +326,8 @@ class Import(WithBucket):
         rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01"}}
         self.new.put_bucket_lifecycle_configuration(Bucket=self.bucket, LifecycleConfiguration={"Rules": [rule]})
         self.put(self.old, "key")
-        following = self.follow()
+        self.assertIn("could delete the copies", self.run_import(2))
+        following = self.follow("--merge", self.bucket)
         self.put(self.old, "later")
         wait_until("the next pass has come", lambda: "later" in self.keys())
         following.kill()

@@ -9,9 +9,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::stream;
 use gossip_cdn_model::object::checksum::Algorithm;
+use gossip_cdn_model::object::import::Insertion;
 use gossip_cdn_model::object::is_kept_header;
 use gossip_cdn_schema::buckets::import::STORED_HEADERS;
 use gossip_cdn_schema::buckets::import::{Annotations, ComparedVersion};
+use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_schema::time::rfc3339;
 use indicatif::ProgressBar;
 
@@ -37,14 +39,14 @@ pub(super) struct Copier<'a> {
 type Headers = Vec<(String, Vec<u8>)>;
 
 impl Copier<'_> {
-    /// Returns what the copy lacks.
-    pub(super) async fn copy(&self, version: &ComparedVersion) -> Result<Vec<&'static str>, S3Error> {
+    /// Returns what the copy lacks. Without an insertion, it becomes the latest version of its key.
+    pub(super) async fn copy(&self, version: &ComparedVersion, insertion: Option<Insertion>) -> Result<Vec<&'static str>, S3Error> {
         let Some(etag) = &version.etag else {
-            return self.target.call(|| self.target.adding(Method::DELETE, version, &[]), "").await.map(|_| Vec::new());
+            return self.target.call(|| self.target.adding(Method::DELETE, version, insertion, &[]), "").await.map(|_| Vec::new());
         };
         match self.part_count(version, etag).await? {
-            Some(count) => self.copy_parts(version, count).await,
-            None => with_retries(async || self.copy_whole(version, etag).await).await,
+            Some(count) => self.copy_parts(version, insertion, count).await,
+            None => with_retries(async || self.copy_whole(version, insertion, etag).await).await,
         }
     }
 
@@ -59,9 +61,9 @@ impl Copier<'_> {
         }
     }
 
-    async fn copy_whole(&self, version: &ComparedVersion, etag: &str) -> Result<Vec<&'static str>, S3Error> {
+    async fn copy_whole(&self, version: &ComparedVersion, insertion: Option<Insertion>, etag: &str) -> Result<Vec<&'static str>, S3Error> {
         let download = self.source.get(version, None).await?;
-        let mut request = with_headers(self.target.adding(Method::PUT, version, &[]), &self.headers(version, &download).await?);
+        let mut request = with_headers(self.target.adding(Method::PUT, version, insertion, &[]), &self.headers(version, &download).await?);
         if let Some((algorithm, sum)) = checksum_of(&download).filter(|(_, sum)| !sum.contains('-')) {
             request = request.insert_header((algorithm.header(), sum));
         }
@@ -72,7 +74,7 @@ impl Copier<'_> {
         self.pass_on(download, version.size, request).await.map(|_| lacking)
     }
 
-    async fn copy_parts(&self, version: &ComparedVersion, count: u32) -> Result<Vec<&'static str>, S3Error> {
+    async fn copy_parts(&self, version: &ComparedVersion, insertion: Option<Insertion>, count: u32) -> Result<Vec<&'static str>, S3Error> {
         let head = self.source.head(version, None).await?;
         let mut headers = self.headers(version, &head).await?;
         let mut expected: Headers = vec![("x-amz-mp-object-size".into(), version.size.to_string().into())];
@@ -81,7 +83,10 @@ impl Copier<'_> {
             headers.push(("x-amz-checksum-type".into(), if sum.contains('-') { "COMPOSITE" } else { "FULL_OBJECT" }.into()));
             expected.push((algorithm.header().into(), sum.into()));
         }
-        let begun = self.target.call(|| with_headers(self.target.adding(Method::POST, version, &[("uploads", "")]), &headers), "").await?;
+        let begun = self
+            .target
+            .call(|| with_headers(self.target.adding(Method::POST, version, insertion, &[("uploads", "")]), &headers), "")
+            .await?;
         let begun = parse_xml(begun.as_bytes())?;
         let upload = ("uploadId", text_of(begun.root_element(), "UploadId").unwrap_or_default());
         let finish = async {
@@ -91,7 +96,7 @@ impl Copier<'_> {
                 parts += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
             }
             let list = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-            self.target.call(|| with_headers(self.target.adding(Method::POST, version, &[upload]), &expected), &list).await
+            self.target.call(|| with_headers(self.target.adding(Method::POST, version, insertion, &[upload]), &expected), &list).await
         };
         let result = finish.await;
         if result.is_err() {
@@ -138,7 +143,7 @@ impl Copier<'_> {
             ("x-amz-object-lock-mode", retention.map(|retention| retention.mode.name().to_owned())),
             ("x-amz-object-lock-retain-until-date", retention.map(|retention| rfc3339(retention.until))),
             ("x-amz-object-lock-legal-hold", legal_hold.map(|is_on| hold_status(is_on).to_owned())),
-            ("x-amz-acl", self.source.acl(version).await?.map(str::to_owned)),
+            (OWN_ACL, self.source.acl(version).await?.map(|acl| acl.name().to_owned())),
         ];
         let kept = download.headers().iter().filter(|(name, _)| is_kept_header(name.as_str()) || *name == "content-type");
         let mut kept = Headers::from_iter(kept.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())));

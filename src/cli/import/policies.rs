@@ -147,6 +147,11 @@ impl Rights {
         Self { grants, ..self }
     }
 
+    /// Whether they allow anything in that bucket.
+    pub(super) fn apply_to(&self, bucket: &str) -> bool {
+        self.grants.iter().any(|grant| matches_any(&[&grant.bucket], bucket))
+    }
+
     /// The fewest permissions that say the same.
     pub(super) fn permissions(&self) -> Vec<String> {
         let mut by_place: BTreeMap<String, Vec<&str>> = BTreeMap::new();

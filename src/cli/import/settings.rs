@@ -2,14 +2,18 @@
 //!
 //! This is a three-way merge. The bucket remembers each setting as the import has left it, and the import replaces a
 //! setting only while it is still that.
+//!
+//! The source's settings were not chosen for objects that clients have written here. So a bucket with such objects gets
+//! only the settings that [`is_harmless`] allows.
 
-use awc::http::Method;
 use gossip_cdn_model::bucket::events::{EventKind, EventRule};
 use gossip_cdn_model::bucket::policy::Policy;
 use gossip_cdn_model::object::import::ImportState;
+use gossip_cdn_schema::buckets::import::ExistingBucket;
 use gossip_cdn_schema::setup::webhooks::WebhooksResponse;
 use serde_json::Value;
 
+use super::Import;
 use super::source::{SourceBucket, is_public_acl};
 use super::target::TargetBucket;
 use crate::remote::{S3Error, parse_xml, text_of};
@@ -20,45 +24,178 @@ const COPIED: [&str; 9] =
 const UNSUPPORTED: [&str; 3] = ["replication", "website", "logging"];
 /// MinIO's additions to versioning. Without them, a bucket keeps more versions than before.
 const EXCLUSIONS: [&str; 2] = ["ExcludedPrefixes", "ExcludeFolders"];
+/// The settings that publish or delete objects. The copy of one must not outlast its original.
+const HAZARDOUS: [&str; 2] = ["policy", "lifecycle"];
+const HAS_OWN_OBJECTS: &str = "the bucket has objects that were written here";
 
-/// Copies the settings, unless `state` is `None`, which only reads them. Returns what is not kept.
-pub(super) async fn copy(
-    source: &SourceBucket<'_>,
+/// One merge of a bucket's settings.
+pub(super) struct Merge<'a> {
+    pub(super) import: &'a Import<'a>,
+    pub(super) source: &'a SourceBucket<'a>,
+    pub(super) target: &'a TargetBucket<'a>,
+    /// `None` if the bucket did not exist before this pass.
+    pub(super) existing: Option<ExistingBucket>,
+    pub(super) state: ImportState,
+    /// Whether it only prints the changes.
+    pub(super) is_dry_run: bool,
+}
+
+impl Merge<'_> {
+    /// Copies the settings. Returns what is not kept.
+    pub(super) async fn run(mut self) -> Result<Vec<String>, S3Error> {
+        let Self { source, target, .. } = self;
+        let mut lacking = Vec::new();
+        if let Some(why) = obstacle_in(self.disable_acls().await)? {
+            lacking.push(format!(
+                "that it ignores ACLs, because {why}. An upload with public-read can be public, until you run `gossip-cdn bucket set {} \
+                 --ignore-acls true`",
+                source.name
+            ));
+        }
+        let mut lacks_block = false;
+        for name in COPIED {
+            let mut wanted = without_extensions(source.setting(name).await?, &mut lacking);
+            if name == "policy" && !wanted.is_empty() {
+                let why = Policy::parse(source.name, &wanted).err();
+                if let Some(why) = why.or_else(|| lacks_block.then(|| "its public access block is not kept".to_owned())) {
+                    // An earlier policy must not stay in its place.
+                    lacking.push(format!("its policy, so that makes nothing public: {why}"));
+                    wanted.clear();
+                }
+            }
+            if name == "notification"
+                && let Some(webhook) = missing_webhook(target, &wanted).await
+            {
+                lacking.push(format!("its events; first run `gossip-cdn webhook set {webhook} URL`"));
+                continue;
+            }
+            if let Some(why) = obstacle_in(Box::pin(self.merge(name, &wanted)).await)? {
+                lacking.push(format!("its setting {name}, because {why}"));
+                lacks_block |= name == "publicAccessBlock";
+            }
+        }
+        for name in UNSUPPORTED {
+            lacking.extend(hash_of(&source.setting(name).await?).map(|_| format!("its setting {name}, which is not supported")));
+        }
+        if is_public_acl(source.setting("acl").await?.as_bytes()) {
+            lacking.push("its public ACL; see `gossip-cdn bucket public`".to_owned());
+        }
+        Ok(lacking)
+    }
+
+    /// Makes the bucket ignore ACLs if the source does. Returns the reason if it may not.
+    async fn disable_acls(&mut self) -> Result<Option<&'static str>, S3Error> {
+        if !self.source.ignores_acls || self.state.has_disabled_acls || self.existing.is_some_and(|bucket| bucket.ignores_acls) {
+            return Ok(None);
+        }
+        if self.target.has_own_objects().await? {
+            return Ok(Some(HAS_OWN_OBJECTS));
+        }
+        if !self.is_dry_run {
+            self.target.ignore_acls().await?;
+            self.state.has_disabled_acls = true;
+            self.target.store_state(&self.state).await?;
+        }
+        let verb = if self.is_dry_run { "would ignore" } else { "ignores" };
+        self.import.warn(self.source.name, &format!("{verb} the ACLs of uploads, as the source does"));
+        Ok(None)
+    }
+
+    /// Copies one setting. Returns the reason if it may not.
+    async fn merge(&mut self, name: &str, wanted: &str) -> Result<Option<&'static str>, S3Error> {
+        let held = if self.is_dry_run && self.existing.is_none() { None } else { hash_of(&self.target.setting(name).await?) };
+        let hash = hash_of(wanted);
+        let is_as_left = held.as_ref() == self.state.settings.get(name);
+        if held == hash {
+            // The import may have been killed before it recorded its change.
+            if !is_as_left && !self.is_dry_run && !self.target.has_own_objects().await? {
+                self.record(name, wanted).await?;
+            }
+            return Ok(None);
+        }
+        if !is_as_left {
+            return Ok(hash.map(|_| "it was set differently here"));
+        }
+        if hash.as_ref() == self.state.source_settings.get(name) {
+            // The node only writes the same setting in another way.
+            return Ok(None);
+        }
+        let outcome = if is_harmless(name, wanted, held.is_some()) || !self.target.has_own_objects().await? {
+            self.write(name, wanted).await.map(|()| None)
+        } else {
+            Ok(Some(HAS_OWN_OBJECTS))
+        };
+        let is_refused = outcome.as_ref().map_or_else(|error| !error.may_pass(), Option::is_some);
+        if is_refused && held.is_some() && HAZARDOUS.contains(&name) {
+            self.import.warn(self.source.name, &format!("the source has changed its setting {name}, so the earlier copy cannot stay"));
+            self.write(name, "").await?;
+        }
+        outcome
+    }
+
+    /// Replaces a setting, or removes it if the document is empty.
+    async fn write(&mut self, name: &str, document: &str) -> Result<(), S3Error> {
+        if self.is_dry_run {
+            let text = Vec::from_iter(document.split_whitespace()).join(" ");
+            let change = if text.is_empty() { format!("would remove {name}") } else { format!("would set {name} to {text}") };
+            self.import.warn(self.source.name, &change);
+            return Ok(());
+        }
+        self.target.store_setting(name, document).await?;
+        self.record(name, document).await
+    }
+
+    /// Remembers that the present setting is the copy of that document.
+    async fn record(&mut self, name: &str, document: &str) -> Result<(), S3Error> {
+        let stored = self.target.setting(name).await?;
+        for (hashes, document) in [(&mut self.state.settings, stored.as_str()), (&mut self.state.source_settings, document)] {
+            hashes.remove(name);
+            hashes.extend(hash_of(document).map(|hash| (name.to_owned(), hash)));
+        }
+        self.target.store_state(&self.state).await
+    }
+}
+
+/// Why a setting is not kept, given the result of its merge. Fails only with an error that may pass.
+fn obstacle_in(result: Result<Option<&str>, S3Error>) -> Result<Option<String>, S3Error> {
+    match result {
+        Ok(why) => Ok(why.map(str::to_owned)),
+        Err(error) if error.may_pass() => Err(error),
+        Err(error) => Ok(Some(error.text)),
+    }
+}
+
+/// Whether a change can neither expose, hide, lock nor delete objects. `replaces` is true if the bucket has that setting.
+fn is_harmless(name: &str, wanted: &str, replaces: bool) -> bool {
+    match name {
+        "tagging" => true,
+        "versioning" => !replaces || wanted.contains(">Enabled<"),
+        "object-lock" => !replaces && !wanted.contains("<DefaultRetention>"),
+        _ => wanted.is_empty() && HAZARDOUS.contains(&name),
+    }
+}
+
+/// Why the user must agree before an import begins in an existing bucket. `state` is that of an earlier import.
+pub(super) async fn conflict(
     target: &TargetBucket<'_>,
-    mut state: Option<&mut ImportState>,
-) -> Result<Vec<String>, S3Error> {
-    let mut lacking = Vec::new();
-    for name in COPIED {
-        let mut wanted = without_extensions(source.setting(name).await?, &mut lacking);
-        if name == "policy"
-            && !wanted.is_empty()
-            && let Err(why) = Policy::parse(source.name, &wanted)
-        {
-            // An earlier policy must not stay in its place.
-            lacking.push(format!("its policy, so that makes nothing public: {why}"));
-            wanted.clear();
-        }
-        if name == "notification"
-            && let Some(webhook) = missing_webhook(target, &wanted).await
-        {
-            lacking.push(format!("its events; first run `gossip-cdn webhook set {webhook} URL`"));
-            continue;
-        }
-        let Some(state) = state.as_deref_mut() else { continue };
-        match merge(target, name, &wanted, state).await {
-            Ok(true) => {}
-            Ok(false) => lacking.push(format!("its setting {name}, because it was set differently here")),
-            Err(error) if error.may_pass() => return Err(error),
-            Err(error) => lacking.push(format!("its setting {name}: {}", error.text)),
-        }
+    bucket: ExistingBucket,
+    state: Option<&ImportState>,
+) -> Result<Option<String>, S3Error> {
+    let has_own = async |name: &str| {
+        let held = hash_of(&target.setting(name).await?);
+        Ok::<_, S3Error>(held.is_some() && held.as_ref() != state.and_then(|state| state.settings.get(name)))
+    };
+    let mut reasons = Vec::new();
+    if state.is_none() && target.has_own_objects().await? {
+        reasons.push("it has objects, which would be mixed with the copies");
     }
-    for name in UNSUPPORTED {
-        lacking.extend(hash_of(&source.setting(name).await?).map(|_| format!("its setting {name}, which is not supported")));
+    if bucket.is_served || has_own("policy").await? {
+        reasons.push("it is public or a site, which could publish the copies");
     }
-    if is_public_acl(source.setting("acl").await?.as_bytes()) {
-        lacking.push("its public ACL; see `gossip-cdn bucket public`".to_owned());
+    if has_own("lifecycle").await? {
+        reasons.push("it has lifecycle rules, which could delete the copies");
     }
-    Ok(lacking)
+    Ok((!reasons.is_empty()).then(|| reasons.join("; ")))
 }
 
 /// A webhook that rules for events name, and that this network does not have.
@@ -73,29 +210,6 @@ async fn missing_webhook(target: &TargetBucket<'_>, document: &str) -> Option<St
         }
     }
     None
-}
-
-/// Returns false if the source has a setting that gives way to one from here.
-async fn merge(target: &TargetBucket<'_>, name: &str, wanted: &str, state: &mut ImportState) -> Result<bool, S3Error> {
-    let send = async |method: Method, body| target.call(|| target.request(method.clone(), "", &[(name, "")]), body).await;
-    let read = async || match send(Method::GET, "").await {
-        Err(error) if error.is_any(&[404]) => Ok(None),
-        document => Ok::<_, S3Error>(hash_of(&document?)),
-    };
-    let mut held = read().await?;
-    if held != hash_of(wanted) {
-        if held.as_ref() != state.settings.get(name) {
-            return Ok(hash_of(wanted).is_none());
-        }
-        send(if wanted.is_empty() { Method::DELETE } else { Method::PUT }, wanted).await?;
-        held = read().await?;
-    }
-    if held.as_ref() != state.settings.get(name) {
-        state.settings.remove(name);
-        state.settings.extend(held.map(|hash| (name.to_owned(), hash)));
-        target.store_state(state).await?;
-    }
-    Ok(true)
 }
 
 /// Removes the elements without which the rest of a setting is still right, and notes them.

@@ -1,17 +1,23 @@
 //! The server from which an import copies. The rest of the import reaches it only through this type, which cannot write.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use awc::ClientResponse;
 use bytes::Bytes;
-use gossip_cdn_model::object::Tags;
+use gossip_cdn_model::bucket::policy::{Policy, matches_any};
 use gossip_cdn_model::object::archive::ObjectVersionId;
 use gossip_cdn_model::object::import::Imported;
 use gossip_cdn_model::object::lock::{LockMode, Retention};
+use gossip_cdn_model::object::{Acl, Tags};
 use gossip_cdn_schema::buckets::import::{Annotations, ComparedPage, ComparedVersion, SOURCE_HEADER};
+use gossip_cdn_schema::headers::{IGNORES_ACLS, OWN_ACL};
 use gossip_cdn_schema::time::parse_rfc3339;
 use percent_encoding::percent_decode_str;
 use roxmltree::Node;
 use rusty_s3::Method;
 
+use crate::client::collect;
 use crate::remote::{Pairs, RemoteServer, S3Error, children, header, parse_xml, text_of, with_retries};
 
 pub(super) struct Source(RemoteServer);
@@ -21,13 +27,19 @@ pub(super) struct SourceBucket<'a> {
     server: &'a RemoteServer,
     pub(super) name: &'a str,
     /// Some servers cannot list versions, so the import asks for them only where there are any.
-    has_versions: bool,
+    pub(super) has_versions: bool,
     /// MinIO has no ACLs, and its listings can have the tags and the locks.
     is_minio: bool,
     /// Whether its server is a node of another network.
     pub(super) is_node: bool,
-    /// Whether its server lets a private ACL override the bucket's policy, as a node does.
-    has_private_acls: bool,
+    /// Whether the ACL of an upload has no effect there.
+    pub(super) ignores_acls: bool,
+    /// Whether its policy or its public access block may deny what a public ACL allows.
+    restricts_acls: bool,
+    /// Its policy; empty unless a node can follow it.
+    policy: Policy,
+    /// Why some copies are less public than their originals may be.
+    pub(super) lost_acls: RefCell<BTreeSet<&'static str>>,
 }
 
 impl Source {
@@ -56,11 +68,35 @@ impl Source {
                 self.url()
             )));
         }
-        let is_minio = header(&head, "server") == Some("MinIO");
-        let is_node = header(&head, "x-amz-bucket-region") == Some("gossip");
-        let mut bucket = SourceBucket { server: &self.0, name, has_versions: false, is_minio, is_node, has_private_acls: false };
+        // Proxies replace headers such as `Server`, so the kind of server is known by its documents.
+        let (is_minio, has_acls) = match self.0.read(name, &[("acl", "")]).await {
+            Ok(acl) => (is_dummy_acl(&acl), !is_dummy_acl(&acl)),
+            Err(error) if error.is_any(&[501]) => (false, false),
+            Err(error) if error.is_any(&[404, 405]) => (false, true),
+            Err(error) => return Err(error),
+        };
+        let mut bucket = SourceBucket {
+            server: &self.0,
+            name,
+            has_versions: false,
+            is_minio,
+            is_node: false,
+            ignores_acls: !has_acls || header(&head, IGNORES_ACLS).is_some(),
+            restricts_acls: false,
+            policy: Policy::default(),
+            lost_acls: RefCell::default(),
+        };
         bucket.has_versions = bucket.setting("versioning").await?.contains("<Status>");
-        bucket.has_private_acls = is_node && !bucket.setting("policy").await?.is_empty();
+        if has_acls {
+            bucket.is_node = match header(&head, "x-amz-bucket-region") {
+                Some(region) => region == "gossip",
+                None => bucket.setting("location").await?.contains(">gossip<"),
+            };
+            let policy = bucket.setting("policy").await?;
+            let block = bucket.setting("publicAccessBlock").await?;
+            bucket.restricts_acls = policy.contains("\"Deny\"") || block.contains("<IgnorePublicAcls>true<");
+            bucket.policy = Policy::parse(name, &policy).unwrap_or_default();
+        }
         Ok(bucket)
     }
 }
@@ -130,17 +166,55 @@ impl SourceBucket<'_> {
         with_locks(tags, |name| header(response, name))
     }
 
-    /// The ACL that a copy of the version needs.
-    pub(super) async fn acl(&self, version: &ComparedVersion) -> Result<Option<&'static str>, S3Error> {
-        if self.is_minio {
+    /// The ACL that a copy of the version needs. In doubt, the copy is not public.
+    pub(super) async fn acl(&self, version: &ComparedVersion) -> Result<Option<Acl>, S3Error> {
+        if self.ignores_acls && !self.is_node {
             return Ok(None);
         }
-        let body = match self.subresource(version, "acl").await {
-            Err(error) if error.is_any(&[405, 501]) => return Ok(None),
-            body => body?,
+        // Only at a node does a private ACL override the bucket's policy.
+        let closed = self.is_node.then_some(Acl::Private);
+        let (own, is_public) = match with_retries(async || self.read_acl(version).await).await {
+            Ok(answer) => answer,
+            Err(error) if error.may_pass() => return Err(error),
+            Err(error) if error.is_any(&[405, 501]) && !self.is_node => return Ok(None),
+            Err(_) => {
+                self.lost_acls.borrow_mut().insert("some ACLs, because the source does not show them");
+                return Ok(closed);
+            }
         };
-        Ok(if is_public_acl(&body) { Some("public-read") } else { self.has_private_acls.then_some("private") })
+        if !is_public {
+            return Ok(if own.as_deref() == Some("none") { None } else { closed });
+        }
+        // A node also shows a public grant for an object that only follows its bucket.
+        let follows_bucket = self.is_node && own.as_deref() != Some("public-read");
+        if !follows_bucket && !self.restricts_acls {
+            return Ok(Some(Acl::PublicRead));
+        }
+        if !matches_any(&self.policy.read, &version.key) {
+            self.lost_acls.borrow_mut().insert(if follows_bucket {
+                "its public folders; see `gossip-cdn bucket public`"
+            } else {
+                "public ACLs, because its policy or its public access block restricts them"
+            });
+        }
+        Ok(None)
     }
+
+    /// The version's own ACL if the server names it, and whether the grants let everybody read.
+    async fn read_acl(&self, version: &ComparedVersion) -> Result<(Option<String>, bool), S3Error> {
+        let id = version.identity.id.to_string();
+        let query = Vec::from_iter(self.naming(&id).into_iter().chain([("acl", "")]));
+        let response = self.server.send(Method::Get, &format!("{}/{}", self.name, version.key), &query, &[], Bytes::new()).await?;
+        let own = header(&response, OWN_ACL).map(str::to_owned);
+        Ok((own, is_public_acl(&collect(response).await?)))
+    }
+}
+
+/// Whether this is the ACL that MinIO shows for everything. It names neither an owner nor a grantee.
+fn is_dummy_acl(xml: &[u8]) -> bool {
+    let Ok(document) = parse_xml(xml) else { return false };
+    let names_somebody = |element: Node<'_, '_>| text_of(element, "ID").or(text_of(element, "URI")).is_some();
+    document.root_element().has_tag_name("AccessControlPolicy") && !document.descendants().any(names_somebody)
 }
 
 /// Whether an ACL lets everybody read.
@@ -199,8 +273,15 @@ fn parse_entry(entry: Node<'_, '_>, key: String) -> Result<ComparedVersion, S3Er
     let unusable = |what| S3Error::other(format!("the source lists {key} with {what} that cannot be kept"));
     let id = text_of(entry, "VersionId").unwrap_or("null").parse().map_err(|_| unusable("a version id"))?;
     let date = text_of(entry, "LastModified").and_then(parse_rfc3339).ok_or_else(|| unusable("a date"))?;
-    let mut version =
-        ComparedVersion { key: key.clone(), identity: Imported { id, date }, etag: None, size: 0, annotations: None, is_by_client: false };
+    let mut version = ComparedVersion {
+        key: key.clone(),
+        identity: Imported { id, date },
+        etag: None,
+        size: 0,
+        annotations: None,
+        acl: None,
+        is_by_client: false,
+    };
     if entry.tag_name().name() != "DeleteMarker" {
         version.etag = Some(text_of(entry, "ETag").unwrap_or_default().trim_matches('"').to_owned());
         version.size = text_of(entry, "Size").and_then(|size| size.parse().ok()).ok_or_else(|| unusable("a size"))?;

@@ -3,9 +3,10 @@
 use awc::http::Method;
 use awc::{ClientRequest, ClientResponse, SendClientRequest};
 use gossip_cdn_model::object::Tags;
-use gossip_cdn_model::object::import::ImportState;
+use gossip_cdn_model::object::import::{ImportState, Insertion};
 use gossip_cdn_model::object::lock::Retention;
 use gossip_cdn_schema::buckets::import::{Annotations, ComparedPage, ComparedVersion, IMPORT_HEADER, ImportHeader};
+use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_schema::time::rfc3339;
 use serde_json::json;
 
@@ -27,8 +28,14 @@ impl TargetBucket<'_> {
     }
 
     /// The same for the write that adds that version.
-    pub(super) fn adding(&self, method: Method, version: &ComparedVersion, query: Pairs<'_>) -> ClientRequest {
-        let header = ImportHeader { imported: Some(version.identity), etag: version.etag.clone() };
+    pub(super) fn adding(
+        &self,
+        method: Method,
+        version: &ComparedVersion,
+        insertion: Option<Insertion>,
+        query: Pairs<'_>,
+    ) -> ClientRequest {
+        let header = ImportHeader { imported: Some(version.identity), etag: version.etag.clone(), insertion };
         self.request(method, &version.key, query).insert_header((IMPORT_HEADER, json!(header).to_string()))
     }
 
@@ -60,6 +67,39 @@ impl TargetBucket<'_> {
     pub(super) async fn page(&self, cursor: Pairs<'_>) -> Result<ComparedPage, S3Error> {
         let path = target(&format!("/-/imports/{}", self.name), cursor);
         Ok(self.client.parse(self.call(|| self.client.read(&path), "").await?.as_bytes())?)
+    }
+
+    /// Whether the bucket has a version or a delete marker that no import has written.
+    pub(super) async fn has_own_objects(&self) -> Result<bool, S3Error> {
+        let mut page = self.page(&[]).await?;
+        while !page.versions.iter().any(|version| version.is_by_client) {
+            let Some(cursor) = page.next else { return Ok(false) };
+            page = self.page(&Vec::from_iter(cursor.iter().map(|(name, value)| (name.as_str(), value.as_str())))).await?;
+        }
+        Ok(true)
+    }
+
+    /// The document of a setting. It is empty if the bucket does not have it, or does not exist.
+    pub(super) async fn setting(&self, name: &str) -> Result<String, S3Error> {
+        match self.call(|| self.request(Method::GET, "", &[(name, "")]), "").await {
+            Err(error) if error.is_any(&[404]) => Ok(String::new()),
+            document => document,
+        }
+    }
+
+    /// Replaces a setting, or removes it if the document is empty.
+    pub(super) async fn store_setting(&self, name: &str, document: &str) -> Result<(), S3Error> {
+        let method = if document.is_empty() { Method::DELETE } else { Method::PUT };
+        self.call(|| self.request(method.clone(), "", &[(name, "")]), document).await.map(drop)
+    }
+
+    pub(super) async fn ignore_acls(&self) -> Result<(), S3Error> {
+        let path = format!("/-/buckets/{}?ignore_acls=true", self.name);
+        self.call(|| self.client.write(Method::PATCH, &path), "").await.map(drop)
+    }
+
+    pub(super) async fn make_private(&self, held: &ComparedVersion) -> Result<(), S3Error> {
+        self.call(|| self.changing(Method::PUT, held, Some("acl")).insert_header((OWN_ACL, "private")), "").await.map(drop)
     }
 
     pub(super) async fn remove(&self, held: &ComparedVersion) -> Result<(), S3Error> {

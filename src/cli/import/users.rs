@@ -122,14 +122,21 @@ impl Export {
     }
 }
 
-/// Issues a key for each account that has rights, and reports the others.
-pub(super) async fn issue(import: &Import<'_>, accounts: Vec<Account>, is_dry_run: bool) -> Result<(), CommandError> {
+/// Issues a key for each account that has rights, and reports the others. `own_buckets` exist here apart from this import.
+pub(super) async fn issue(
+    import: &Import<'_>,
+    accounts: Vec<Account>,
+    own_buckets: &[String],
+    is_dry_run: bool,
+) -> Result<(), CommandError> {
     let client = &import.client;
     for Account { id, secret, until, rights } in accounts {
         let subject = format!("key {id}");
         for what in rights.iter().flat_map(|rights| &rights.unmapped) {
             import.report(&subject, &format!("it lacks {what}"));
         }
+        let opened: Vec<&str> =
+            own_buckets.iter().map(String::as_str).filter(|name| rights.as_ref().is_ok_and(|rights| rights.apply_to(name))).collect();
         let may = match rights.and_then(|rights| checked(rights.permissions())) {
             Ok(may) => may,
             Err(why) => {
@@ -143,6 +150,10 @@ pub(super) async fn issue(import: &Import<'_>, accounts: Vec<Account>, is_dry_ru
                 continue;
             }
         };
+        if !opened.is_empty() {
+            let what = format!("its rights also cover buckets that were here before: {}. A setup file can narrow them", opened.join(", "));
+            import.warn(&format!("warning: {subject}"), &what);
+        }
         let summary = printable(&format!("{subject} may {}", may.join(" ")));
         let request =
             AccessKeyRequest { name: "imported".to_owned(), may, until, id: Some(id), secret: Some(secret), ..Default::default() };

@@ -1,13 +1,16 @@
 //! The routes that `gossip-cdn import` uses besides the S3 API.
 
+use std::collections::BTreeMap;
+
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get, put};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::import::ImportState;
-use gossip_cdn_schema::buckets::import::{ComparedPage, ImportsResponse};
+use gossip_cdn_schema::buckets::import::{ComparedPage, ExistingBucket, ImportsResponse};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::buckets::Bucket;
 use serde::Deserialize;
 
 use crate::auth::may::{AnyKey, May, MayAdmin, WholeBucket};
@@ -37,8 +40,13 @@ pub(crate) async fn list_imports(
 ) -> Result<HttpResponse, HttpError> {
     let mut buckets = service.buckets_of(&principal, &auth::freshness(&request), ("", "", usize::MAX)).await?;
     buckets.retain(|bucket| service.allows(&principal, Right::Admin, Resource::Bucket(&bucket.name)));
-    let imports = buckets.into_iter().filter_map(|bucket| Some((bucket.name, bucket.config.import?))).collect();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(ImportsResponse { imports }))
+    let mut response = ImportsResponse { imports: BTreeMap::new(), buckets: BTreeMap::new() };
+    for Bucket { name, config, .. } in buckets {
+        let is_served = !config.public.is_empty() || config.site.is_some();
+        response.buckets.insert(name.clone(), ExistingBucket { is_served, ignores_acls: config.ignores_acls });
+        response.imports.extend(config.import.map(|state| (name, state)));
+    }
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(response))
 }
 
 /// Begins, continues or ends the import into a bucket.

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::archive::ObjectVersionId;
+use crate::stamp::Stamp;
 use crate::time::WallTime;
 use crate::version::{Content, Version};
 
@@ -22,6 +23,16 @@ pub struct Imported {
     pub id: ObjectVersionId,
     /// Its date.
     pub date: WallTime,
+}
+
+/// Where an import inserts a version that is not the latest of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Insertion {
+    /// The next newer version that is here.
+    pub below: ObjectVersionId,
+    /// How many versions between the two could not be copied. They may arrive later.
+    pub skipped: u32,
 }
 
 /// A version id of another server: visible ASCII characters, padded with zeros.
@@ -41,6 +52,27 @@ pub struct ImportState {
     pub had_events: bool,
     /// A hash of each setting as the import has left it. If a setting has another one, a client has changed it.
     pub settings: BTreeMap<String, String>,
+    /// A hash of each setting as the source had it when the import copied it.
+    #[serde(default)]
+    pub source_settings: BTreeMap<String, String>,
+    /// Whether the import has made the bucket ignore ACLs. It does so only once, so that an admin can undo it.
+    #[serde(default)]
+    pub has_disabled_acls: bool,
+}
+
+impl Insertion {
+    /// So many stamps, which make one millisecond, stay free below a version that an import adds as the latest.
+    pub const ROOM: u64 = 1 << 16;
+    /// The widest distance between the stamps of two inserted versions. It leaves room for those that a listing missed.
+    const MAX_STEP: u64 = 256;
+
+    /// The stamp that sorts the version between its neighbours; `None` if there is no room.
+    pub fn stamp_between(self, older: Stamp, newer: Stamp) -> Option<Stamp> {
+        let gap = newer.0.checked_sub(older.0)?;
+        let step = (gap / Self::ROOM).clamp(1, Self::MAX_STEP);
+        let distance = (step * (u64::from(self.skipped) + 1)).min(gap.saturating_sub(1));
+        (distance > 0).then_some(Stamp(newer.0 - distance))
+    }
 }
 
 impl ForeignId {

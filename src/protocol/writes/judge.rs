@@ -38,6 +38,7 @@ use crate::model::object::{archive, check_place};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::record::floors::Floors;
+use crate::model::stamp::Stamp;
 use crate::model::time::NetworkTime;
 use crate::model::vector_clock::VectorClock;
 use crate::model::version::{Content, Version};
@@ -149,7 +150,8 @@ impl Judge {
     /// only ever archived by a write of its key's record.
     fn must_wait(&self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> bool {
         let blob = request.id.blob;
-        request.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Destroy(_)))
+        let destroys = request.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Destroy(_)));
+        (destroys || imports::insertion_of(request).is_some())
             && (self.unmerged.contains_key(&blob) || cx.records.is_pending(cx.records.key(blob)))
     }
 
@@ -354,8 +356,19 @@ impl Judge {
     }
 
     fn new_version(&self, cx: &mut Context<'_, impl Store>, content: Content, before: &Record) -> Result<Version, Rejection> {
+        self.new_version_after(cx, content, before, Stamp::default())
+    }
+
+    /// Makes a version whose stamp also exceeds `least`.
+    fn new_version_after(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        content: Content,
+        before: &Record,
+        least: Stamp,
+    ) -> Result<Version, Rejection> {
         // The stamp exceeds all floors, but the clock names no further log, so a tombstone stays collectable.
-        let collected = VectorClock::from_iter([(self.log, self.floors.clock().greatest())]);
+        let collected = VectorClock::from_iter([(self.log, self.floors.clock().greatest().max(least))]);
         let version = new_version(cx.clock, cx.now, cx.time, content, before, &collected, self.log)?;
         // Other nodes would refuse every call that carries this slot.
         let horizon = Horizon::at(cx.now.wall);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_model::object::Tags;
-use gossip_cdn_model::object::import::{ImportState, Imported};
+use gossip_cdn_model::object::import::{ImportState, Imported, Insertion};
 use gossip_cdn_model::object::lock::Retention;
+use gossip_cdn_model::object::{Acl, Tags};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -23,6 +23,8 @@ pub struct ImportHeader {
     pub imported: Option<Imported>,
     /// The entity tag, without quotation marks.
     pub etag: Option<String>,
+    /// Its place among the versions of its key; `None` if it is the latest.
+    pub insertion: Option<Insertion>,
 }
 
 /// The imports into the buckets in which the client has the admin right.
@@ -31,6 +33,18 @@ pub struct ImportsResponse {
     /// Their states, by the name of the bucket.
     #[schema(value_type = Object)]
     pub imports: BTreeMap<String, ImportState>,
+    /// All those buckets, whether imported or not.
+    #[schema(value_type = Object)]
+    pub buckets: BTreeMap<String, ExistingBucket>,
+}
+
+/// What an import must know about a bucket, and S3's API does not show.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ExistingBucket {
+    /// Whether it has public prefixes or a site.
+    pub is_served: bool,
+    /// Whether it ignores the ACLs of uploads.
+    pub ignores_acls: bool,
 }
 
 /// A version or a delete marker at either server.
@@ -46,6 +60,8 @@ pub struct ComparedVersion {
     pub size: u64,
     /// `None` if the listing does not have them.
     pub annotations: Option<Annotations>,
+    /// Its own ACL. Only the listing of this network has it.
+    pub acl: Option<Acl>,
     /// Whether a client of this network has written or changed it.
     pub is_by_client: bool,
 }

@@ -68,6 +68,7 @@ fn compared(ListedObject { key, id, size, .. }: ListedObject, version: &Version)
             retention: object.retention,
             legal_hold: object.legal_hold,
         }),
+        acl: version.object().and_then(|object| object.acl),
         is_by_client: !version.is_by_import(),
     }
 }

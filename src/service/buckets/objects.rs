@@ -51,12 +51,27 @@ impl Buckets {
             }
             blobs.charge(&author, std::slice::from_ref(&reserved)).await?;
             let written = buckets.write(&author, &bucket, &required, &reserved.write, reserved.kept.generation()).await?;
+            let written = buckets.locate_imported(written)?;
             blobs.on_published(&written).await;
             let most_copies = reserved.kept.most_copies;
             drop(reserved);
             join(buckets.make_visible(&bucket, blob, &options), blobs.await_second_copy(written, most_copies, &options)).await.1
         };
         self.blobs.tasks.spawn(publishing).await.map_err(|_| Error::Stopped)?
+    }
+
+    /// Makes the result of an import's write name the record that has its bytes, so that their copies are awaited. An
+    /// earlier version is not in the record of its key.
+    fn locate_imported(&self, mut written: Written) -> Result<Written, Error> {
+        if let Some(object) = written.payload.as_ref().and_then(|payload| payload.object())
+            && let Some(imported) = object.imported
+            && let Some((blob, version)) = self.version(&object.bucket, &object.key, imported.id)?
+            && blob != written.blob
+        {
+            written.blob = blob;
+            written.version = version.id();
+        }
+        Ok(written)
     }
 
     /// Deletes the object with that GUID.

@@ -38,6 +38,21 @@ impl Store {
         reading(|| page(&self.shared.view()?, &index_key(owner, bucket, ""), query, before))
     }
 
+    /// At most `limit` archived versions of a key that were written before that stamp, the newest first.
+    pub(crate) fn archived_before(
+        &self,
+        owner: OwnerId,
+        bucket: &str,
+        key: &str,
+        before: Stamp,
+        limit: usize,
+    ) -> Result<Vec<ListedObject>, StoreError> {
+        let head = index_key(owner, bucket, "");
+        let start = [&archive_key(owner, bucket, key, before)[..], &[0]].concat();
+        let end = [&head, key.as_bytes(), &[1]].concat();
+        reading(|| archived(&self.shared.view()?, head.len(), &start, &end)?.take(limit).collect())
+    }
+
     /// At most `limit` archived versions, the newest of each key first: those of one key, or of the whole bucket.
     pub fn archived_objects(&self, owner: OwnerId, bucket: &str, key: Option<&str>, limit: usize) -> Result<Vec<ListedObject>, StoreError> {
         let head = index_key(owner, bucket, "");

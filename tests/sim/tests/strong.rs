@@ -412,3 +412,12 @@ fn a_full_node_knows_that_a_bucket_has_become_private_until_it_has_stored_that()
     assert!(!world.has_missed_restriction(2, settings));
     assert_eq!(world.failure(), None);
 }
+
+#[test]
+fn the_earlier_versions_of_an_import_stay_below_the_latest_one() {
+    for seed in 0..8 {
+        let mut world = World::calm(seed, false);
+        world.import_earlier_versions();
+        assert_eq!(world.failure(), None, "seed {seed}");
+    }
+}

@@ -16,7 +16,7 @@ use crate::model::error::StoreError;
 use crate::model::ids::BlobId;
 use crate::model::object::archive::ObjectVersionId;
 use crate::model::object::edit::Action;
-use crate::model::object::import::Imported;
+use crate::model::object::import::{Imported, Insertion};
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::model::version::Version;
@@ -32,6 +32,11 @@ pub(super) fn imported_by(request: &WriteRequest) -> Option<Imported> {
     imported.filter(|_| is_import(request))
 }
 
+/// Where a request inserts an earlier version, if it does.
+pub(super) fn insertion_of(request: &WriteRequest) -> Option<Insertion> {
+    if let Some(Cause::Import(insertion)) = request.cause { insertion } else { None }
+}
+
 pub(super) fn mark(request: &WriteRequest, made: &mut BTreeMap<BlobId, Version>) {
     for version in made.values_mut() {
         version.set_by_import(is_import(request) || is_planted(Bug::ImportMarkKept) && version.is_by_import());
@@ -39,7 +44,7 @@ pub(super) fn mark(request: &WriteRequest, made: &mut BTreeMap<BlobId, Version>)
 }
 
 fn is_import(request: &WriteRequest) -> bool {
-    request.cause == Some(Cause::Import)
+    matches!(request.cause, Some(Cause::Import(_)))
 }
 
 /// The existing version that a request changes or destroys.
@@ -67,7 +72,7 @@ impl Judge {
         let rejection = Rejection::Unexpected(before.winning_hash());
         let settings = settings.filter(|settings| settings.config.is_importing()).ok_or(rejection)?;
         let new_id = imported_by(request).map(|imported| imported.id).filter(|id| *id != ObjectVersionId::Null);
-        if new_id.is_some() && settings.config.versioning.is_none() {
+        if (new_id.is_some() || insertion_of(request).is_some()) && settings.config.versioning.is_none() {
             return Err(Rejection::NoSuchVersion.into());
         }
         let blob = BlobId::of_archived(owner, bucket, key, new_id.or(edited_by(request)).unwrap_or(ObjectVersionId::Null));

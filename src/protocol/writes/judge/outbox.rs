@@ -54,7 +54,9 @@ impl EventOutbox {
         time: WallTime,
     ) {
         let is_suspended = config.import.as_ref().is_some_and(|import| import.is_running && !import.had_events);
-        let Some(kind) = kind_of(request, config).filter(|_| !is_suspended && request.cause != Some(Cause::Import)) else { return };
+        let Some(kind) = kind_of(request, config).filter(|_| !is_suspended && !matches!(request.cause, Some(Cause::Import(_)))) else {
+            return;
+        };
         let covering = config.events.iter().filter(|rule| rule.covers(kind, key));
         for (webhook, rule) in BTreeMap::from_iter(covering.rev().map(|rule| (rule.webhook_name(), rule))) {
             let (version, payload) = if let Some(Action::Destroy(id)) = request.edit.as_ref().map(|edit| &edit.action) {

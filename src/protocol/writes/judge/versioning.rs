@@ -8,6 +8,7 @@
 //!    An annotation changes both records, and a lock in either of them counts.
 
 mod conflicts;
+mod insertion;
 
 use std::collections::BTreeMap;
 
@@ -22,6 +23,7 @@ use crate::model::object::edit::{Action, Edit};
 use crate::model::object::lock::Clearance;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
+use crate::model::stamp::Stamp;
 use crate::model::version::{Content, Payload, Version};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -132,6 +134,9 @@ impl<S: Store> Versions<'_, '_, S> {
 
     /// Adds a version with that payload, or a delete marker.
     fn add(&mut self, payload: Option<Payload>) -> Result<(), Stop> {
+        if let Some(insertion) = imports::insertion_of(self.request).filter(|_| self.resolving.is_none()) {
+            return self.insert(payload, insertion);
+        }
         let key = self.request.id.blob;
         let imported = imports::imported_by(self.request).filter(|_| self.resolving.is_none());
         // A resolution must not replace the null version, because no client has asked for that.
@@ -243,11 +248,16 @@ impl<S: Store> Versions<'_, '_, S> {
         Ok(version.filter(|version| version.content.is_archived()))
     }
 
-    /// The store's index may still list destroyed versions, but it lacks none: see [`Judge::must_wait`].
     fn newest_archived(&self) -> Result<Option<Version>, StoreError> {
+        self.archived_before(Stamp::END)
+    }
+
+    /// The newest archived version that was written before that stamp. The store's index may still list destroyed
+    /// versions, but it lacks none: see [`Judge::must_wait`].
+    fn archived_before(&self, before: Stamp) -> Result<Option<Version>, StoreError> {
         let mut limit = 2;
         loop {
-            let listed = self.cx.records.store().archived(self.owner, self.bucket, self.key, limit)?;
+            let listed = self.cx.records.store().archived(self.owner, self.bucket, self.key, before, limit)?;
             let found = listed.iter().find_map(|id| self.archived(self.id_of(*id)).transpose()).transpose()?;
             if found.is_some() || listed.len() < limit {
                 return Ok(found);
@@ -272,9 +282,10 @@ impl<S: Store> Versions<'_, '_, S> {
     fn write(&mut self, blob: BlobId, content: Content) -> Result<Version, Stop> {
         let is_key = blob == self.request.id.blob;
         let before = self.superseded(blob)?;
-        let mut version = self.judge.new_version(self.cx, content, &before)?;
+        let mut version = self.judge.new_version_after(self.cx, content, &before, insertion::least_stamp(self.request, &before))?;
         if is_key && self.config.versioning.is_some() {
-            let since = before.versions().iter().map(|held| held.archived_since().unwrap_or(held.written())).min();
+            // An inserted version that has become current may be older than the first write of its key.
+            let since = before.versions().iter().map(|held| held.archived_since().unwrap_or(Stamp::END).min(held.written())).min();
             version.archive = Some(ArchiveLink::Since(since.unwrap_or(version.stamp)));
         }
         self.made.insert(blob, version.clone());

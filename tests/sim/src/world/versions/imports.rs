@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::condition::{Cause, Change};
 use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
-use gossip_cdn_protocol::model::object::import::{ImportState, Imported};
+use gossip_cdn_protocol::model::object::import::{ImportState, Imported, Insertion};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Content, WallTime};
 use rand::RngExt;
@@ -36,7 +36,7 @@ fn import(bucket: &Bucket, key: usize, ids: [ObjectVersionId; 2]) -> Vec<ClientR
     let put = |(id, number)| bucket.put(key, number).with_object(|object| object.imported = Some(Imported { id, date: WallTime(1) }));
     let mut requests = Vec::from_iter(ids.into_iter().zip(1..).map(put).chain([tag(bucket, key, ids[0], "import")]));
     for request in &mut requests {
-        request.write.cause = Some(Cause::Import);
+        request.write.cause = Some(Cause::Import(None));
     }
     requests
 }
@@ -77,6 +77,53 @@ impl World {
             }
             let delete = if versioning.is_some() { edit(bucket, 2, Action::Destroy(ids[0])) } else { bucket.delete(2) };
             race(self, import(bucket, 2, ids), delete, record_of_first(2), Content::is_tombstone);
+        }
+    }
+
+    /// An import adds the latest version of a key, and then sends the earlier ones to any nodes at once, again and again,
+    /// while nodes crash. The key always shows the latest one, and all end up in their order.
+    pub fn import_earlier_versions(&mut self) {
+        self.expect_derived_versions();
+        self.founds(0);
+        self.acquainted(3);
+        self.run_for(Duration::from_secs(5));
+        let bucket = &STRONG[0];
+        let import = Some(ImportState { is_running: true, ..ImportState::default() });
+        self.write_and_wait(0, bucket.make_with(BucketConfig { versioning: Some(Versioning::Enabled), import, ..BucketConfig::default() }));
+        let ids: [ObjectVersionId; 4] = ["latest", "one", "two", "three"].map(|id| id.parse().expect("any word is a version id"));
+        let mut requests = Vec::new();
+        // The last two claim the same place, as two imports with different listings would.
+        for ((id, below), number) in ids.into_iter().zip([None, Some(ids[0]), Some(ids[1]), Some(ids[1])]).zip(1..) {
+            let mut request = bucket.put(0, number).with_object(|object| object.imported = Some(Imported { id, date: WallTime(1) }));
+            request.write.cause = Some(Cause::Import(below.map(|below| Insertion { below, skipped: 0 })));
+            requests.push(request);
+        }
+        self.write_and_wait(0, requests[0].clone());
+        for round in 0..4 {
+            requests.shuffle(&mut self.rng);
+            for request in &requests {
+                let host = self.rng.random_range(0..3);
+                self.write(host, request.clone());
+            }
+            if round < 2 {
+                let pause = Duration::from_millis(self.rng.random_range(0..200));
+                self.run_for(pause);
+                let host = self.rng.random_range(0..3);
+                self.kill(host, usize::MAX);
+                self.start(host);
+            }
+            self.run_for(Duration::from_secs(10));
+            for host in 0..3 {
+                let current = self.record(host, bucket.keys[0]).winner().and_then(|winner| winner.content.version_id());
+                self.checker.require(current == Some(ids[0]), || format!("at n{host} an import has made {current:?} current"));
+            }
+        }
+        let mut blobs = ids.map(|id| BlobId::of_archived(OwnerId::FOUNDER, bucket.name, KEYS[0], id));
+        blobs[0] = bucket.keys[0];
+        for host in 0..3 {
+            let [latest, one, two, three] = blobs.map(|blob| self.record(host, blob).winner().map(|winner| winner.written()));
+            let is_sorted = latest > one && one > two.max(three) && two != three && two.min(three).is_some();
+            self.checker.require(is_sorted, || format!("at n{host} the inserted versions are missing or out of order"));
         }
     }
 }
