@@ -112,7 +112,7 @@ impl Service {
             Resource::Bucket(bucket) | Resource::PartOf(bucket) => affects(self.buckets.owner, bucket, ""),
             Resource::Listing(owner, bucket, _) => affects(owner, bucket, ""),
             Resource::Object(owner, bucket, key) => affects(owner, bucket, "") || affects(owner, bucket, key),
-            Resource::Node | Resource::Membership | Resource::OwnerKey => false,
+            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
         };
         if is_outdated { Err(Unavailable::DiskFull.into()) } else { Ok(()) }
     }
