@@ -57,7 +57,7 @@ impl MissedRestrictions {
 impl<S: Store> Node<S> {
     /// The changes of access that this node's store lacks.
     pub fn missed_restrictions(&self) -> MissedRestrictions {
-        let is_uninformed = self.has_started_full && self.awaits_reconciliation();
+        let is_uninformed = self.has_started_full && self.awaits_trusted_member();
         let cannot_learn = self.stopped.is_some() && self.has_other_members();
         let is_incomplete = self.missed.is_incomplete || is_uninformed || cannot_learn;
         MissedRestrictions { records: Arc::clone(&self.missed.records), is_incomplete }
@@ -100,7 +100,7 @@ impl<S: Store> Node<S> {
     /// A peer has shown its root. A full node repeats the same reconciliation again and again, so it would never see
     /// the differences that are beyond the limit of one.
     pub(super) fn notice_backlog(&mut self, peer: NodeId, theirs: Root) {
-        let gap = theirs.count.abs_diff(self.records.summary().root().count);
+        let gap = theirs.count.saturating_sub(self.records.summary().root().count);
         if gap >= MAX_FOUND as u64 / 2 && self.membership.trusts(peer) && !self.records.has_room_on_disk(0) {
             self.missed.is_incomplete = true;
         }

@@ -79,6 +79,12 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Whether a trusted member exists, and this node has not reconciled with one since its start. No timeout ends that.
+    pub(super) fn awaits_trusted_member(&self) -> bool {
+        let mut others = self.membership.others().filter(|(member, _)| member.state != MemberState::Forgotten);
+        self.awaits_reconciliation() || !self.readiness.has_compared_records && others.any(|(member, _)| self.membership.trusts(member.id))
+    }
+
     /// Whether this node has stored all records of a voter since its start, or is the only voter. A node that began
     /// empty waits for this, because any other member may be just as empty.
     pub fn has_records_of_voter(&self) -> bool {

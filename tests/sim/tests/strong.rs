@@ -421,3 +421,22 @@ fn the_earlier_versions_of_an_import_stay_below_the_latest_one() {
         assert_eq!(world.failure(), None, "seed {seed}");
     }
 }
+
+#[test]
+fn a_full_node_that_starts_alone_trusts_no_stored_access_until_a_member_answers() {
+    let mut world = network(Retention::default());
+    let settings = world.write_and_wait(0, STRONG[1].make()).unwrap().unwrap().blob;
+    world.run_for(SECOND);
+    world.fill(2, true);
+    for host in 0..3 {
+        world.crash(host, Unsynced::KeepAll);
+    }
+    world.start(2);
+    world.run_for(30 * SECOND);
+    assert!(world.has_missed_restriction(2, settings));
+    world.start(0);
+    world.start(1);
+    world.run_for(30 * SECOND);
+    assert!(!world.has_missed_restriction(2, settings));
+    assert_eq!(world.failure(), None);
+}
