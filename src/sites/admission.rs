@@ -29,9 +29,9 @@ pub fn admit(service: &Service, author: &Principal, hosts: &ApiHosts, name: &str
     site.names().try_for_each(|domain| service.check_domain(hosts, name, domain))
 }
 
-/// Refuses settings under which an origin would answer the paths that a password of the live release protects now.
+/// Refuses settings under which an origin or the bucket would answer the paths that a password of the live release protects now.
 pub async fn check_keeps_passwords(service: &Service, name: &str, site: &SiteSettings) -> Result<(), Error> {
-    if site.uses_releases() || site.origins.is_empty() || !stored_site(service, name)?.is_some_and(|old| old.uses_releases()) {
+    if site.uses_releases() || !stored_site(service, name)?.is_some_and(|old| old.uses_releases()) {
         return Ok(());
     }
     let head = service.site_head(name, Series::Releases).await?.unwrap_or_default();

@@ -176,7 +176,8 @@ fn no_stricter_setting_changes_a_refusal_into_an_answer() {
 fn a_change_of_the_site_does_not_lift_the_passwords_of_its_release() {
     let origin = Origin::start(|_, wire| wire.respond(200, "", "page"));
     let (node, _) = with_guarded_origin(&origin);
-    for site in [origin.site(), format!("files = 'bucket'\n{}", origin.site().replace("'/*'", "'/api/*'"))] {
+    let without_origin = format!("files = 'bucket'\ndomains = ['{NAME}']");
+    for site in [origin.site(), without_origin, format!("files = 'bucket'\n{}", origin.site().replace("'/*'", "'/api/*'"))] {
         assert!(node.put_site("site", &site).problem(409).contains("/:any/staff/* would lose its password"));
     }
     node.apply_site("site", &(origin.site() + "[[rules]]\npath = '/:any/staff/*'\npassword = ['a:b']"));
