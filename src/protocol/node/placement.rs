@@ -155,6 +155,8 @@ impl<S: Store> Node<S> {
             match result {
                 Ok(()) => {
                     brought = true;
+                    // Several transfers may fetch one payload. Only the first that reports it counts; the others end with it.
+                    self.counters.payloads_fetched += u64::from(self.transfers.wants(hash));
                     self.on_payload_here(hash, out);
                     self.placement.on_fetched(now.instant, &self.records, hash);
                 }
@@ -186,8 +188,6 @@ impl<S: Store> Node<S> {
     }
 
     fn on_payload_here(&mut self, hash: ContentHash, out: &mut Outbox) {
-        // Several transfers may fetch one payload. Only the first that reports it counts; the others end with it.
-        self.counters.payloads_fetched += u64::from(self.transfers.wants(hash));
         self.owed.on_payload(hash);
         for call in self.transfers.drop_want(hash) {
             out.push(Output::Reply(call, Reply::Want(Ok(()))));
@@ -297,6 +297,8 @@ impl<S: Store> Node<S> {
                     self.placement.on_no_holder(now.instant, hash);
                     reply_no_holder(self.transfers.drop_want(hash), out);
                 }
+                // The bytes have come without a transfer: a suspect has passed its check, or a client has sent them again.
+                Choice::Nobody if self.records.holds(hash)? => self.on_payload_here(hash, out),
                 Choice::Nobody => {
                     out.push(Output::Event(Event::NoHolder(hash)));
                     reply_no_holder(self.transfers.pause(hash, now.instant), out);
