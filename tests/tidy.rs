@@ -191,6 +191,20 @@ fn files_are_short(files: &Files) -> Vec<String> {
     long.map(|(path, lines)| format!("{path} has {lines} lines without its tests, and the limit is {MAX_LINES}")).collect()
 }
 
+/// Only `removal.rs` unlinks the file of a payload. The other listed files remove temporary files and markers.
+fn payloads_are_removed_in_one_place(files: &Files) -> Vec<String> {
+    const ALLOWED: [&str; 6] = ["disks/removal.rs", "disks/shelves.rs", "disks/file.rs", "folder.rs", "folder/set_aside.rs", "opening.rs"];
+    let mut violations = Vec::new();
+    for (path, code) in product(files, "src/store/") {
+        let imports_remove = code.lines().any(|line| line.contains("shelves::") && words(line).contains(&"remove"));
+        let unlinks = imports_remove || code.contains("remove_file") || code.contains("remove_dir");
+        if unlinks && !ALLOWED.iter().any(|allowed| path.strip_prefix("src/store/") == Some(allowed)) {
+            violations.push(format!("{path}: remove stored bytes with `Disk::remove`, which asks for a reason"));
+        }
+    }
+    violations
+}
+
 /// The first tier needs no root and installs no server. Tests that need more are in `tests/node/outside`.
 fn first_tier_runs_only_basic_programs(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
@@ -295,6 +309,7 @@ fn the_repository_follows_every_rule() {
         no_retired_words_in_any_name,
         folders_are_small,
         files_are_short,
+        payloads_are_removed_in_one_place,
         first_tier_runs_only_basic_programs,
     ];
     let violations: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();
@@ -348,6 +363,13 @@ mod tests {
         }
         assert_eq!(check("use crate::{BlobId, wire::{self, placement}};\nuse super::writes;\n/// See [`crate::Node`]."), 0);
         assert_eq!(count(core_layers, &[("src/protocol/misc.rs", "")]), 1);
+    }
+
+    #[test]
+    fn an_unlink_elsewhere_in_the_store_is_found() {
+        for code in ["fs::remove_file(path)", "use crate::disks::shelves::{Shelf, remove};"] {
+            assert_eq!(count(payloads_are_removed_in_one_place, &[("src/store/scrub.rs", code), ("src/store/disks/removal.rs", code)]), 1);
+        }
     }
 
     #[test]

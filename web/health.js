@@ -10,7 +10,7 @@ export const hideHealth = () => { [banner.hidden, chip.hidden] = [true, true]; }
 
 /** Shows an answer of `/-/health`. */
 export function showHealth({ summary, files: counts, storage }) {
-  const isGone = counts?.lost + counts?.unavailable > 0;
+  const isGone = counts?.lost + counts?.damaged + counts?.unavailable > 0;
   const isAtRisk = isGone || counts?.under_replicated > 0;
   if (banner.firstChild?.textContent !== summary) show(banner, summary, ' ', h('a', { href: '#/at-risk' }, texts.show));
   Object.assign(banner, { className: isGone ? 'gone' : 'warning', hidden: !isAtRisk });

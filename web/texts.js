@@ -148,7 +148,7 @@ export const placement = {
 
 export const disks = {
   title: 'Disks of this node', path: 'Path', state: 'State', files: 'Files', used: 'Used', free: 'Free', unknown: '–',
-  states: { online: 'online', emptying: 'being emptied', offline: 'offline', unmarked: 'not in use' },
+  states: { online: 'online', emptying: 'being emptied', 'read-only': 'read-only', offline: 'offline', unmarked: 'not in use' },
   trouble: (path, state, why) => `${path} is ${state}: ${why}. “gossip-cdn doctor” says what to do.`,
 };
 

@@ -28,7 +28,18 @@ tests:
           - exp_labels: {job: gossip-cdn, severity: critical}
             exp_annotations:
               summary: 'Files of which no node has a copy: 6'
-              description: Run `gossip-cdn ls --lost` to list them. Upload them again, salvage them, or delete them.
+              description: Run `gossip-cdn ls --lost`, which lists them and says what to do.
+
+  - name: damaged files fire only if the nodes do not repair them
+    interval: 1m
+    input_series:
+      - {series: 'gossip_cdn_files{job="gossip-cdn", instance="a", state="damaged"}', values: 1 0 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 3m, exp_samples: []}
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="GossipCdnFilesDamaged"}', value: 1}
 
   - name: a short restart fires nothing, but files that stay unavailable or under-replicated do
     interval: 1m

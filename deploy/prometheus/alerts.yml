@@ -11,14 +11,22 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Files of which no node has a copy: {{ $value | printf "%.0f" }}'
-          description: Run `gossip-cdn ls --lost` to list them. Upload them again, salvage them, or delete them.
+          description: Run `gossip-cdn ls --lost`, which lists them and says what to do.
+
+      - alert: GossipCdnFilesDamaged
+        expr: max by (job) (gossip_cdn_files{state="damaged"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Files without an intact copy: {{ $value | printf "%.0f" }}'
+          description: Check the disks. `gossip-cdn ls --lost` lists the files. Uploading the same content repairs one.
 
       - alert: GossipCdnFilesUnavailable
         expr: max by (job) (gossip_cdn_files{state="unavailable"}) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'Files whose only copies are on nodes that do not answer: {{ $value | printf "%.0f" }}'
+          summary: 'Files whose only copies are on nodes or disks that do not answer: {{ $value | printf "%.0f" }}'
           description: Start the nodes that are down. `gossip-cdn ls --lost` lists the files and these nodes.
 
       - alert: GossipCdnFilesUnderReplicated
@@ -135,7 +143,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} cannot use one of its disks'
-          description: Its files are fetched from other nodes. Run `gossip-cdn doctor` there for the cause.
+          description: It is offline or read-only. Run `gossip-cdn doctor` there for the cause.
 
       - alert: GossipCdnObjectStoreFailing
         expr: gossip_cdn_object_store_failing == 1

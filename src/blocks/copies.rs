@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::io::Counting;
 use gossip_cdn_protocol::model::blocks::Extent;
-use gossip_cdn_protocol::model::layout::Redundancy;
+use gossip_cdn_protocol::model::layout::{Redundancy, SuspectCause};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Store as _, StoreError};
 
@@ -15,8 +15,10 @@ use crate::{Blocks, Error};
 pub struct FileCopies {
     /// Their number. Shards count as the copies that would survive as many losses. Cache does not count.
     pub copies: usize,
-    /// Whether one of its blocks has none, and is not even in a cache.
+    /// Whether one of its blocks has none, is not in a cache, and has no suspect piece either.
     pub is_gone: bool,
+    /// If one of its blocks depends on suspect pieces, the gravest of their causes.
+    pub suspect: Option<SuspectCause>,
     /// Whether one of its blocks has fewer than it should.
     pub is_short: bool,
     /// The stored bytes of those blocks that do not have the code of the settings yet, or still have old pieces.
@@ -56,12 +58,15 @@ impl Blocks {
         let mut counted = counts.payloads.into_iter();
         let mut files = Vec::new();
         for blocks in blocks {
-            let mut file = FileCopies { copies: usize::MAX, is_gone: false, is_short: false, converting_bytes: 0 };
-            for (block, Redundancy { copies, wanted, is_cached, is_converting }) in blocks.iter().zip(&mut counted) {
+            let mut file = FileCopies { copies: usize::MAX, is_gone: false, suspect: None, is_short: false, converting_bytes: 0 };
+            for (block, Redundancy { copies, wanted, is_cached, is_converting, suspect }) in blocks.iter().zip(&mut counted) {
                 file.is_short |= copies < wanted;
                 file.converting_bytes += if is_converting && copies > 0 { block.size } else { 0 };
                 file.copies = file.copies.min(copies);
-                file.is_gone |= copies == 0 && !is_cached && !self.store.holds(block.hash)?;
+                if copies == 0 && !is_cached && !self.store.holds(block.hash)? {
+                    file.is_gone |= suspect.is_none();
+                    file.suspect = file.suspect.max(suspect);
+                }
             }
             files.push(file);
         }

@@ -15,6 +15,7 @@
 //! | `room` | waiting for room that other nodes or the remote tier are about to make |
 //! | `copies` | counts the copies of files |
 //! | `read` | opens and streams files |
+//! | `suspects` | checks and rebuilds the pieces that have failed a read or a check |
 
 mod compression;
 mod copies;
@@ -23,6 +24,7 @@ mod parts;
 mod read;
 mod receiver;
 mod room;
+mod suspects;
 
 use std::collections::BTreeSet;
 use std::io;

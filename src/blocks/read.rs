@@ -8,6 +8,7 @@
 //! 3. A node that should have a replica. The bytes are passed on: they go to the client without being stored here.
 //! 4. Any member that has a copy, with a longer timeout. The block is stored on this node.
 //! 5. Any member that has a copy, as in 3. This is tried only if this node has no space or its remote tier is failing.
+//! 6. The good parts of all pieces, including the suspect ones, at this node and at others.
 //!
 //! Wherever a peer has only a shard of the block, the shards of several nodes take its place.
 //!
@@ -25,6 +26,7 @@ mod plain;
 mod sequence;
 mod stream;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::rc::Rc;
@@ -88,7 +90,7 @@ impl Reader {
         Self(Rc::new(Connections { blocks, peers, cluster }))
     }
 
-    fn blocks(&self) -> &Blocks {
+    pub(crate) fn blocks(&self) -> &Blocks {
         &self.0.blocks
     }
 
@@ -106,6 +108,40 @@ impl Reader {
     }
 
     async fn open_block(&self, file: &File, segment: Segment, here: Option<PayloadReader>, range: &Range<u64>) -> Result<Opened, Error> {
+        match self.open_intact(file, segment, here, range).await {
+            Err(Error::NoHolder) => {
+                let source = Box::pin(self.combine(segment.block, plain::first_needed(segment, range))).await?;
+                Ok(Opened { source, sequence: None, is_hit: false })
+            }
+            opened => opened,
+        }
+    }
+
+    /// Opens a block of which no intact copy was found. Tries all of `range` first, because a response that has begun
+    /// can no longer report that a part is beyond repair.
+    async fn combine(&self, block: Block, mut range: Range<u64>) -> Result<Source, Error> {
+        if range.is_empty() {
+            return Err(Error::NoHolder);
+        }
+        let combiner = self.at_any_member(block).await?.combiner();
+        while !range.is_empty() {
+            range.start += combiner.next(range.clone()).await.map_err(|_| Error::NoHolder)?.len() as u64;
+        }
+        Ok(Source::Combined(combiner))
+    }
+
+    /// A block that any live member may hold. Its likely holders are asked first.
+    pub async fn at_any_member(&self, block: Block) -> Result<RemotePayload, Error> {
+        let Blocks { store, driver, .. } = self.blocks();
+        let me = store.identity().id;
+        let mut members = driver.likely_holders(block.hash, block.size, me).await?.unwrap_or_default();
+        members.extend(self.live_members().await?);
+        let mut seen = BTreeSet::from([me]);
+        members.retain(|member| member.state.is_live() && seen.insert(member.id));
+        Ok(self.remote(block, members))
+    }
+
+    async fn open_intact(&self, file: &File, segment: Segment, here: Option<PayloadReader>, range: &Range<u64>) -> Result<Opened, Error> {
         let blocks = self.blocks();
         let missing = Missing::new(segment.block, file.key);
         let start = plain::first_needed(segment, range).start;
@@ -113,7 +149,7 @@ impl Reader {
             && let Some(keepers) = blocks.driver.likely_holders(missing.hash, missing.size, file.writer).await?
         {
             if self.is_to_be_cached(segment, range)
-                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, blocks.open(missing.clone(), None, start)).await
+                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, self.open_stored(missing.clone(), None, start)).await
             {
                 return Ok(opened);
             }
@@ -121,7 +157,7 @@ impl Reader {
                 return Ok(opened);
             }
         }
-        match blocks.open(missing, here, start).await {
+        match self.open_stored(missing, here, start).await {
             Err(Error::NoRoom) => self.pass_on(segment, self.live_members().await?, range).await,
             Err(error @ Error::RemoteTierUnavailable) => self.pass_on(segment, self.live_members().await?, range).await.or(Err(error)),
             opened => opened,
@@ -178,7 +214,7 @@ impl Opened {
 
     /// Whether this node has the first bytes from now on.
     pub fn is_kept(&self) -> bool {
-        !matches!(self.source, Source::Elsewhere(_))
+        !matches!(self.source, Source::Elsewhere(_) | Source::Combined(_))
     }
 
     /// The node that sends the first bytes, if they are passed on while they arrive.

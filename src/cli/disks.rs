@@ -131,7 +131,7 @@ fn rows(DisksResponse(disks): &DisksResponse) -> String {
         return "this node keeps all files in its data folder\n".to_owned();
     }
     let row = |(path, disk): (&String, &DiskResponse)| {
-        let is_known = matches!(disk.state, DiskState::Online | DiskState::Emptying);
+        let is_known = matches!(disk.state, DiskState::Online | DiskState::Emptying | DiskState::ReadOnly);
         let figures = [disk.files.to_string(), bytes(disk.used), bytes(disk.free)].map(|text| if is_known { text } else { "-".to_owned() });
         let reason = printable(disk.reason.as_deref().unwrap_or_default());
         let limit = disk.limit.map_or("-".to_owned(), bytes);

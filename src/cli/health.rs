@@ -23,8 +23,7 @@ const BRIEF_WAIT: Duration = Duration::from_secs(10);
 const MAX_WAIT: Duration = Duration::from_mins(10);
 
 /// What to do about lost files.
-pub(crate) const REPLACE_LOST: &str = "mount any disk that is offline; if that does not help, upload the files again, restore \
-                                       a backup as an additional node, replace them with older \
+pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup as an additional node, replace them with older \
                                        versions by `gossip-cdn data salvage`, or delete them with `gossip-cdn rm ID`";
 
 /// Which files to list.
@@ -70,7 +69,7 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
     let mut health: HealthResponse = client.json("/-/health?fresh").await?;
     while health.counting && began.elapsed() < MAX_WAIT {
         if began.elapsed() >= BRIEF_WAIT {
-            if health.partial && health.files.is_some_and(|files| files.lost + files.unavailable > 0) {
+            if health.partial && health.files.is_some_and(|files| files.lost + files.damaged + files.unavailable > 0) {
                 break;
             }
             if !std::mem::replace(&mut has_announced, true) {
@@ -85,33 +84,36 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
 
 /// Prints the files: as rows, or as JSON with one page per line. Returns their number.
 pub(crate) async fn print(screen: &Screen, client: &Client, listing: Listing) -> Result<usize, CommandError> {
-    let (mut pages, mut count, mut absent, mut unanswered) = (FilePages::new(client, listing), 0, Vec::new(), false);
+    let (mut pages, mut count, mut absent, mut recoverable) = (FilePages::new(client, listing), 0, Vec::new(), false);
     while let Some(page) = pages.next_page().await? {
         screen.show(&json!({"blobs": page.blobs, "absent": page.absent}), &rows(&page.blobs))?;
-        (count, absent, unanswered) = (count + page.blobs.len(), page.absent, unanswered || page.unanswered);
+        (count, absent, recoverable) = (count + page.blobs.len(), page.absent, recoverable || page.recoverable);
     }
     if count > 0 {
-        screen.note(&advice(listing, count, &printable(&absent.join(", ")), unanswered));
+        screen.note(&advice(listing, count, &printable(&absent.join(", ")), recoverable));
     }
     Ok(count)
 }
 
-/// What to do about the listed files. `absent` names the members that are down, and `unanswered` says whether some
-/// member may have a file that seems lost.
-fn advice(listing: Listing, count: usize, absent: &str, unanswered: bool) -> String {
+/// What to do about the listed files. `absent` names the members that are down, and `recoverable` says whether some
+/// file without a copy may still come back.
+fn advice(listing: Listing, count: usize, absent: &str, recoverable: bool) -> String {
     let (lack, otherwise) = match listing {
         Listing::Lost => ("without a copy on any live node", REPLACE_LOST),
         Listing::AtRisk => ("with too few copies", "nodes with free space rebuild the copies of every file that still has one"),
     };
-    if absent.is_empty() && unanswered {
-        return format!("files {lack}: {count}; but a node that is alive did not answer, and may have them. Run this command again");
+    if absent.is_empty() && recoverable {
+        return format!(
+            "files {lack}: {count}; but they are not known to be lost: a node did not answer, a disk is offline or fails reads, or \
+             damaged copies await their repair. `gossip-cdn doctor` at each node names the cause"
+        );
     }
     if absent.is_empty() {
         return format!("files {lack}: {count}; no other node is left that could have a copy, so {otherwise}");
     }
     format!(
         "files {lack}: {count}; start the nodes that are down, because they may have copies ({absent}). If they are gone for good, run \
-         `gossip-cdn member forget ID`; then {otherwise}"
+         `gossip-cdn member forget ID`, and then this command again"
     )
 }
 
@@ -122,9 +124,9 @@ mod tests {
     #[test]
     fn deleting_is_advised_at_once_only_if_every_member_has_answered() {
         let begins =
-            |absent, unanswered, advised| advice(Listing::Lost, 1, absent, unanswered).split("; ").nth(1).unwrap().starts_with(advised);
+            |absent, recoverable, advised| advice(Listing::Lost, 1, absent, recoverable).split("; ").nth(1).unwrap().starts_with(advised);
         assert!(begins("", false, "no other node is left"));
-        assert!(begins("", true, "but a node that is alive did not answer"));
+        assert!(begins("", true, "but they are not known to be lost"));
         assert!(begins("a", true, "start the nodes that are down"));
     }
 }

@@ -99,8 +99,9 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }
     }
     if let damaged @ 1.. = shown.damaged {
         return Err(CommandError::Failed(format!(
-            "{} could not be moved: the copy on this node is damaged, and no live node has another. Start the nodes that are down, \
-             or upload or delete the files that `gossip-cdn ls --lost` and `gossip-cdn ls --at-risk` list",
+            "{} could not be moved: the copy on this node is damaged, and no live node has another. Keep this node. Bring back \
+             the disks and nodes that are down, or upload the files again that `gossip-cdn ls --lost` and `gossip-cdn ls --at-risk` \
+             list. Then drain it again",
             counted(damaged as u64, "file")
         )));
     }

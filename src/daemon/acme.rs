@@ -267,7 +267,7 @@ impl Renewer {
     /// The account of this node's key. The authority makes one if it knows none (RFC 8555 section 7.3.1).
     async fn account(&self, client: Box<dyn HttpClient>) -> Result<Account, AcmeError> {
         let (_lock, file) = (self.account.lock().await, self.certificates.folder.join("account.key"));
-        if !file.exists() {
+        if !file.try_exists().map_err(|error| AcmeError::File(file.clone(), error))? {
             keep(file.clone(), Key::generate_pkcs8()?.1.secret_pkcs8_der().to_vec()).await?;
         }
         let der = fs::read(&file).map_err(|error| AcmeError::File(file.clone(), error))?;

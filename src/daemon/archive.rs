@@ -45,7 +45,7 @@ pub(crate) fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
 /// Writes the file of one history, unless it exists. Blocks.
 pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<()> {
     let path = dir.join(format!("messages-{}.jsonl", founding.id));
-    if path.exists() {
+    if path.try_exists()? {
         return Ok(());
     }
     let unfinished = dir.join("tmp").join("messages.jsonl");

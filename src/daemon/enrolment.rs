@@ -99,7 +99,7 @@ impl Opening<'_> {
                 && !matches!(config.join, Some(Ok(_))),
         };
         let opened = open_store(config, self.dir, options).await?;
-        if Joining::is_under_way(self.dir) {
+        if Joining::is_under_way(self.dir)? {
             Joining::end(self.dir)?;
         }
         Ok(opened)
@@ -107,7 +107,7 @@ impl Opening<'_> {
 
     async fn entry_with_secret(&mut self, secrets: &Secrets, earlier: Option<&Owner>) -> Result<Enrolment, StartError> {
         let (secret, has_peers) = (secrets.current.clone(), !self.config.peers.is_empty());
-        let is_new = Store::is_new(self.dir) || Joining::is_under_way(self.dir);
+        let is_new = Store::is_new(self.dir) || Joining::is_under_way(self.dir)?;
         let in_network = |network| Some(Plan { network, voters: Vec::new() });
         let (plan, entrances) = match secret.network_of_guest() {
             Some(_) if is_new && !has_peers => {

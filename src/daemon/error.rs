@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddrV4;
 
 use gossip_cdn_protocol::StoreError;
-use gossip_cdn_store::OpenError;
+use gossip_cdn_store::{DiskError, OpenError};
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -21,6 +21,9 @@ pub enum StartError {
     /// The data folder was opened, but what is in it cannot be read.
     #[error("--data: {0}")]
     Unreadable(StoreError),
+    /// A further disk, or the list of them, cannot be used.
+    #[error(transparent)]
+    Disks(#[from] DiskError),
     /// Heartbeats cannot use the local network.
     #[error("--lan {0}: {1}; choose another multicast or broadcast address, choose another interface with --listen, or omit --lan")]
     Lan(SocketAddrV4, std::io::Error),
@@ -36,18 +39,28 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the same start may succeed later without a change by the operator: when the disk has room, or the
-    /// network is up.
+    /// Whether the same start may succeed later without a change by the operator: when the disk has room or can be
+    /// read again, or the network is up.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Listen(error) => error.kind() == ErrorKind::AddrNotAvailable,
-            Self::Store(error) => matches!(error, OpenError::Io { source, .. } if source.kind() == ErrorKind::StorageFull),
+            Self::Store(OpenError::Io { source, .. }) => !is_mistake(source),
+            Self::Store(error) => matches!(error, OpenError::Disk { .. }),
+            Self::Disks(error) => error.may_pass(),
             Self::Lan(_, error) => error.kind() != ErrorKind::Unsupported,
-            Self::System(_) => true,
+            Self::System(_) | Self::Unreadable(_) => true,
             Self::Bootstrap(fault) => fault.may_pass(),
-            Self::Ports(_) | Self::Unreadable(_) | Self::Config(_) => false,
+            Self::Ports(_) | Self::Config(_) => false,
         }
     }
+}
+
+/// Whether an error of a file is one that only the operator can correct, as opposed to a fault of the disk.
+fn is_mistake(error: &std::io::Error) -> bool {
+    use ErrorKind::{AlreadyExists, InvalidFilename, IsADirectory, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
+    let is_wrong_path = matches!(error.kind(), AlreadyExists | InvalidFilename | IsADirectory | NotADirectory | NotFound);
+    let is_wrong_content = error.raw_os_error().is_none() && error.kind() != ErrorKind::StorageFull;
+    is_wrong_path || is_wrong_content || matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem)
 }
 
 /// Why a running node ended by itself.

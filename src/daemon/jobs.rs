@@ -9,8 +9,14 @@ use std::panic::AssertUnwindSafe;
 use actix_rt::ArbiterHandle;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
+use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::status::JobState;
-use gossip_cdn_service::jobs::JobStates;
+use gossip_cdn_service::admin::disks::release_inherited_files;
+use gossip_cdn_service::jobs::{JobStates, expire_covered_payloads};
+use gossip_cdn_store::{Scrub, Scrubber, Store, Trimmer};
+
+use crate::config::NodeConfig;
+use crate::{StartError, wall};
 
 /// The thread of the jobs, and their states.
 #[derive(Debug, Clone)]
@@ -50,6 +56,23 @@ impl Jobs {
         let spawned = self.arbiter.spawn_fn(move || drop(actix_rt::spawn(supervise())));
         debug_assert!(spawned, "the thread of the jobs ends only when the node has stopped");
     }
+}
+
+/// Starts the background jobs of the store. Returns the handle of the scrub.
+pub(crate) fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeConfig) -> Result<Scrub, StartError> {
+    let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
+    jobs.spawn("scrub", move || scrubber.run());
+    let trimmer = Trimmer::new(store.clone());
+    jobs.spawn("trim", move || trimmer.run());
+    let (dropping, timekeeper) = (store.clone(), driver.clone());
+    jobs.spawn("dropped-objects", move || dropping.watch_dropped(move || timekeeper.reached_time()));
+    let watched = store.clone();
+    jobs.spawn("payload-files", move || watched.watch_disks());
+    let (inheriting, driver) = (store.clone(), driver.clone());
+    jobs.spawn("inherited-files", move || release_inherited_files(inheriting, driver));
+    let expiring = store.clone();
+    jobs.spawn("overwritten-payloads", move || expire_covered_payloads(expiring));
+    Ok(scrub)
 }
 
 #[cfg(test)]

@@ -58,13 +58,12 @@ use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
-use gossip_cdn_service::admin::disks::release_inherited_files;
 use gossip_cdn_service::auth::LinkAliases;
-use gossip_cdn_service::jobs::{JobStates, expire, expire_covered_payloads};
+use gossip_cdn_service::jobs::{JobStates, expire};
 use gossip_cdn_service::multipart::sweep_uploads;
 use gossip_cdn_service::{Service, Settings};
 use gossip_cdn_sites::Sites;
-use gossip_cdn_store::{Degraded, Identity, Scrub, Scrubber, Store, Trimmer, Writer};
+use gossip_cdn_store::{Degraded, Identity, Scrub, Store, Writer};
 use gossip_cdn_traffic::Traffic;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -78,7 +77,7 @@ use crate::address::{Advertised, Contacts};
 use crate::config::{LISTEN, NodeConfig};
 use crate::enrolment::SecondNetwork;
 use crate::https::Https;
-use crate::jobs::Jobs;
+use crate::jobs::{Jobs, spawn_store_jobs};
 use crate::peers::Seeds;
 use crate::restore::marker::Marker;
 
@@ -310,14 +309,17 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
     jobs.spawn("transfers", move || transfer_worker.run());
     let scrub = spawn_store_jobs(&jobs, &store, &handle, &config)?;
-    let core = core_config(&config, &store.identity(), advertised.url.clone(), lan.is_some(), (&dir, restored.as_ref()));
+    let is_newcomer = enrolment::newcomer::is_marked(&dir)?;
+    let core = core_config(&config, &store.identity(), advertised.url.clone(), lan.is_some(), is_newcomer, restored.as_ref());
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let (archived, folder, joined) = (store.clone(), dir.clone(), handle.joined());
     jobs.spawn("message-archive", move || archive::run(archived, folder, joined));
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
     settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &jobs)).unwrap_or_default();
-    settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
+    if is_newcomer {
+        settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
+    }
     let tasks = TaskTracker::new();
     let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
     let edge = open_edge(&config, &dir, &store, dns).await?;
@@ -358,7 +360,8 @@ fn core_config(
     identity: &Identity,
     address: String,
     heartbeats: bool,
-    (dir, restored): (&Path, Option<&Marker>),
+    is_newcomer: bool,
+    restored: Option<&Marker>,
 ) -> node::Config {
     let credentials = identity.node_credentials.as_ref();
     let knows_of_others = config.join.is_some() || !config.peers.is_empty();
@@ -375,7 +378,7 @@ fn core_config(
         voters: config.voters,
         votes: config.votes,
         retention: config.retention,
-        is_newcomer: enrolment::newcomer::is_marked(dir),
+        is_newcomer,
         credentials: identity.clone().credentials().map(|credentials| Credentials { name, ..credentials }),
     }
 }
@@ -386,23 +389,6 @@ fn spawn_seeds(jobs: &Jobs, config: &NodeConfig, store: &Store, driver: &Handle,
     let (network, key, head) = (credentials.network, own_key(store), head(store, &config.cluster));
     let seeds = Seeds { peers: config.peers.clone(), network, driver: driver.clone(), older_network: older_network.clone() };
     jobs.spawn("peers", move || seeds.run(Greeter::new(&key, head, network.key)));
-}
-
-/// Starts the background jobs of the store. Returns the handle of the scrub.
-fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeConfig) -> Result<Scrub, StartError> {
-    let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
-    jobs.spawn("scrub", move || scrubber.run());
-    let trimmer = Trimmer::new(store.clone());
-    jobs.spawn("trim", move || trimmer.run());
-    let (dropping, timekeeper) = (store.clone(), driver.clone());
-    jobs.spawn("dropped-objects", move || dropping.watch_dropped(move || timekeeper.reached_time()));
-    let watched = store.clone();
-    jobs.spawn("payload-files", move || watched.watch_disks());
-    let (inheriting, driver) = (store.clone(), driver.clone());
-    jobs.spawn("inherited-files", move || release_inherited_files(inheriting, driver));
-    let expiring = store.clone();
-    jobs.spawn("overwritten-payloads", move || expire_covered_payloads(expiring));
-    Ok(scrub)
 }
 
 /// Starts the background jobs that need the service or the HTTP cache. Each makes a service of its own.
@@ -419,6 +405,8 @@ fn spawn_service_jobs(
     jobs.spawn("abandoned-uploads", move || sweep_uploads(make()));
     let make = service.clone();
     jobs.spawn("webhooks", move || webhooks::run(make()));
+    let make = service.clone();
+    jobs.spawn("suspect-pieces", async move || make().repair_suspects().await);
     let make = service.clone();
     jobs.spawn("links", async move || make().watch_links().await);
     let make = service.clone();

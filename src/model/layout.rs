@@ -222,6 +222,20 @@ pub struct Redundancy {
     pub is_cached: bool,
     /// Whether it still has pieces of another kind than the code in the settings asks for.
     pub is_converting: bool,
+    /// Why a node has a piece of it that does not count; the gravest cause if there are several.
+    pub suspect: Option<SuspectCause>,
+}
+
+/// Why a stored piece does not count as a copy at the moment, from the mildest cause to the gravest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SuspectCause {
+    /// Its disk is offline.
+    Offline,
+    /// Its disk has failed a read, which says nothing about the bytes.
+    ReadError,
+    /// Its bytes, its length or its Merkle tree did not match its hash.
+    Mismatch,
 }
 
 /// On how many nodes some payloads are kept.

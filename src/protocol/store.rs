@@ -6,6 +6,8 @@
 
 pub mod memory;
 
+use std::collections::BTreeMap;
+
 use crate::log::disk::LogStore;
 use crate::log::outcome::Pin;
 use crate::model::blocks::Block;
@@ -13,8 +15,9 @@ use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::item::{Item, KeyHash, RecordKey, first_key};
-use crate::model::layout::Layout;
+use crate::model::layout::code::Piece;
 use crate::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
+use crate::model::layout::{Layout, SuspectCause};
 use crate::model::object::archive::ObjectVersionId;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
@@ -106,6 +109,11 @@ pub trait Store {
 
     /// The shards of a block that are here durably.
     fn shards(&self, hash: ContentHash) -> Result<Vec<LocalShard>, StoreError>;
+
+    /// The pieces of a block that are stored here, but do not count until they verify again.
+    fn suspects(&self, _block: ContentHash) -> Result<BTreeMap<Piece, SuspectCause>, StoreError> {
+        Ok(BTreeMap::new())
+    }
 
     /// Whether a payload is the file of a shard. A client may have uploaded the same bytes.
     fn is_shard(&self, hash: ContentHash) -> Result<bool, StoreError>;

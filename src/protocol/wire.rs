@@ -52,7 +52,7 @@ pub use records::{
     RecordsAnswer, RecordsRequest, SketchesAnswer, SketchesRequest,
 };
 use serde::{Deserialize, Serialize};
-pub use shards::{HashesRequest, Inventory, MAX_STRIPES, StripesRequest};
+pub use shards::{HashesRequest, Inventory, MAX_STRIPES, StripesRequest, UnverifiedRequest};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
 pub use writes::{
     Enclosure, Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest,

@@ -195,6 +195,7 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     scope = scope.route("/surviving", web::post().to(on_surviving)).route("/echo", web::post().to(on_echo));
     scope = scope.route("/reading", web::post().to(on_reading)).route("/inventory", web::post().to(shards::on_inventory));
     scope = scope.route("/stripes", web::post().to(shards::on_stripes)).route("/witness", web::post().to(shards::on_witness));
+    scope = scope.route("/unverified", web::post().to(shards::on_unverified));
     scope = scope.route(&format!("/{GREETING}"), web::post().to(greeting::on_greeting));
     for &kind in Kind::ALL {
         let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| async move {
@@ -219,6 +220,7 @@ pub fn route_names() -> impl Iterator<Item = &'static str> {
         "inventory",
         "stripes",
         "witness",
+        "unverified",
         "echo",
         GREETING,
     ])

@@ -15,6 +15,7 @@
 
 mod announcement;
 mod clients;
+mod combiner;
 mod connector;
 mod greeter;
 pub mod lan;
@@ -55,6 +56,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::announcement::{Announcement, MAX_ANNOUNCED};
 use self::clients::Clients;
+pub use self::combiner::Combiner;
 pub(crate) use self::connector::Dialer;
 use self::connector::{AnotherNode, url};
 pub use self::greeter::Greeter;

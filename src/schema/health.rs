@@ -32,8 +32,11 @@ pub struct FileCounts {
     pub copying: u64,
     /// Older files that have too few copies on the nodes that answer.
     pub under_replicated: u64,
-    /// Files without a copy on the nodes that answer. Another member may still have one.
+    /// Files without a copy on the nodes that answer. Another member, or a disk that is offline or fails reads, may
+    /// still have one.
     pub unavailable: u64,
+    /// Files without an intact copy. Their damaged pieces are kept, and their good parts are served.
+    pub damaged: u64,
     /// Files of which no member has a copy.
     pub lost: u64,
 }
@@ -58,8 +61,9 @@ pub struct AtRiskPage {
     pub blobs: Vec<BlobResponse>,
     /// The ids of the members that are down but not forgotten. They may have further copies.
     pub absent: Vec<String>,
-    /// Whether a file of this page has no known copy, but a member has not answered whether it has one.
-    pub unanswered: bool,
+    /// Whether a file of this page has no known copy, but is not lost: a member has not answered, a disk is offline or
+    /// fails reads, or damaged pieces are left.
+    pub recoverable: bool,
     /// The cursor for the next page, or null on the last page. Any page may be empty.
     pub next: Option<String>,
 }
@@ -82,15 +86,17 @@ impl Storage {
 impl FileCounts {
     /// Whether there are more files in the worst state in which the two differ. New files do not count.
     pub fn is_worse_than(&self, other: &Self) -> bool {
-        (self.lost, self.unavailable, self.under_replicated) > (other.lost, other.unavailable, other.under_replicated)
+        (self.lost, self.damaged, self.unavailable, self.under_replicated)
+            > (other.lost, other.damaged, other.unavailable, other.under_replicated)
     }
 
     /// The counts in one sentence, the worst state first.
     pub fn summary(&self) -> String {
-        let total = self.replicated + self.copying + self.under_replicated + self.unavailable + self.lost;
+        let total = self.replicated + self.copying + self.under_replicated + self.unavailable + self.damaged + self.lost;
         let states = [
             (self.lost, "is lost", "are lost"),
-            (self.unavailable, "has no copy on a node that answers", "have no copy on a node that answers"),
+            (self.damaged, "is damaged", "are damaged"),
+            (self.unavailable, "has no copy on a node or disk that answers", "have no copy on a node or disk that answers"),
             (self.under_replicated, "has too few copies", "have too few copies"),
             (self.copying, "is still being copied", "are still being copied"),
             (self.replicated, "has all its copies", "have all their copies"),

@@ -297,6 +297,10 @@ pub struct Disk {
 pub struct Damage {
     /// The number of damaged payloads that have not been replaced yet.
     pub missing: u64,
+    /// The number of copies and shards that are kept, but do not count: they have failed a read or a check, or their
+    /// disk is offline.
+    #[serde(default)]
+    pub suspect: u64,
     /// The number of damaged payloads found since the node started.
     pub found: u64,
     /// The number of damaged payloads replaced with an intact copy since the node started.

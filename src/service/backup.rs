@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::io::Barrier;
 use gossip_cdn_protocol::{Block, ContentHash};
-use gossip_cdn_runtime::peers::RemotePayload;
+use gossip_cdn_runtime::peers::{Combiner, RemotePayload};
 use gossip_cdn_schema::backup::{Frame, MAX_DATA, MAX_KEPT, Manifest};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_store::{Needed, PayloadReader, Snapshot};
@@ -41,6 +41,7 @@ pub struct BackupRequest {
 enum Source {
     Local(PayloadReader),
     Peers(RemotePayload),
+    Combined(Combiner),
 }
 
 impl Service {
@@ -109,7 +110,7 @@ impl Service {
         spawn_blocking(send).await.map_err(Error::internal)?
     }
 
-    /// Sends a payload from this node's store, or else from another node. Returns false if neither works.
+    /// Sends a payload from this node's store, from another node, or from suspect pieces. Returns false if none works.
     async fn send_payload(&self, &Needed { hash, size, .. }: &Needed, frames: &mpsc::Sender<Frame>) -> Result<bool, Error> {
         let store = self.store.clone();
         if let Ok(Some(reader)) = spawn_blocking(move || store.payload(hash)).await.map_err(Error::internal)?
@@ -117,12 +118,9 @@ impl Service {
         {
             return Ok(true);
         }
-        let me = self.store.identity().id;
-        let mut holders = self.driver.likely_holders(hash, size, me).await?.unwrap_or_default();
-        let others: Vec<_> = self.reader.live_members().await?.into_iter().filter(|member| !holders.contains(member)).collect();
-        holders.extend(others);
-        holders.retain(|holder| holder.id != me && holder.state.is_live());
-        send_from(hash, size, Source::Peers(self.reader.remote(Block { hash, size }, holders)), frames).await
+        let remote = self.reader.at_any_member(Block { hash, size }).await?;
+        let combiner = remote.combiner();
+        Ok(send_from(hash, size, Source::Peers(remote), frames).await? || send_from(hash, size, Source::Combined(combiner), frames).await?)
     }
 }
 
@@ -174,6 +172,7 @@ impl Source {
     async fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         let reader = match self {
             Self::Peers(remote) => return remote.read(offset..offset + length as u64).await,
+            Self::Combined(combiner) => return combiner.read(offset..offset + length as u64).await,
             Self::Local(reader) => reader.clone(),
         };
         let read = move || match reader {

@@ -104,6 +104,8 @@ pub enum Error {
     NoHolder,
     /// No member has the payload any more.
     Lost,
+    /// A part of the payload is damaged in all its pieces.
+    Damaged,
     /// The payload is only in the object store, which is failing.
     RemoteTierUnavailable,
     /// Only another owner can do that, as the sentence explains.
@@ -244,12 +246,14 @@ impl Error {
             Self::Unreplicated => (K::Undecided, "unreplicated", "The upload is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
             Self::NetworkFull => (K::Full, "network-full", "Nothing was written, because no other node has room for a second copy, or most voting nodes are \
                  out of space. Delete something or add space; `gossip-cdn doctor` shows which nodes are full.".into()),
-            Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no copy of the file and no disk space to fetch one; download it from another node.".into()),
+            Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no readable copy of the file and no disk space to fetch one; download it from another node.".into()),
             Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file and cannot reach a node that has one; try again later. `gossip-cdn ls --lost` lists the \
                  files that no live node has.".into()),
-            Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. Unless it is on a disk that is offline, \
-                 upload it again, or delete it. \
+            Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. \
+                 Upload it again, or delete it. \
                  `gossip-cdn ls --lost` lists all such files, and `gossip-cdn data salvage` looks for their older versions.".into()),
+            Self::Damaged => (K::Unavailable(60), "damaged", "A part of this file is damaged in all its copies. The nodes keep these copies, serve \
+                 the ranges that they can verify, and keep trying to repair them. Uploading the same content again repairs the file.".into()),
             Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \

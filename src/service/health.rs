@@ -162,6 +162,7 @@ impl DataHealth {
                     Safety::Copying => &mut files.copying,
                     Safety::UnderReplicated => &mut files.under_replicated,
                     Safety::Unavailable => &mut files.unavailable,
+                    Safety::Damaged => &mut files.damaged,
                     Safety::Lost => &mut files.lost,
                 } += 1;
             }

@@ -22,6 +22,7 @@ use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, VersionId, WallTime};
 use gossip_cdn_store::ReadView;
 
 use crate::blobs::Opened;
+use crate::health::Safety;
 use crate::prefetch::Prefetch;
 use crate::{Error, Service};
 
@@ -110,8 +111,12 @@ impl Service {
                 Err(error) => return Err(error.into()),
             };
             if self.successor(&found).await?.is_none() {
-                let is_lost = self.health.checker.is_lost(found.blob, found.version, found.payload.clone());
-                return Err(if Box::pin(is_lost).await? { Error::Lost } else { error }.into());
+                let safety = self.health.checker.safety(found.blob, found.version, found.payload.clone());
+                return Err(E::from(match Box::pin(safety).await? {
+                    Some(Safety::Lost) => Error::Lost,
+                    Some(Safety::Damaged) => Error::Damaged,
+                    Some(_) | None => error,
+                }));
             }
             if let Ok(opened) =
                 self.reader.open_at(self.file_of(&found), self.reader.live_members().await.map_err(Error::from)?, &range).await
@@ -123,6 +128,11 @@ impl Service {
             found = self.successor(&found).await?.filter(may_follow).ok_or(error)?;
             restarts += 1;
         }
+    }
+
+    /// Checks and rebuilds the suspect pieces of this node. Runs until its runtime ends.
+    pub async fn repair_suspects(&self) {
+        self.reader.repair_suspects().await;
     }
 
     /// Opens the winner of a blob from its first byte; `None` if the blob is unknown here or deleted.

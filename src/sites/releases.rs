@@ -120,7 +120,7 @@ async fn live_head(service: &Service, bucket: &str, held: Option<&Held>) -> Resu
     let reading = service.site_head(bucket, Series::Releases);
     let Some(held) = held else { return Ok(reading.await?.unwrap_or_default()) };
     match timeout(WAIT, reading).await {
-        Err(_) | Ok(Err(Error::NoHolder | Error::Lost)) => Ok(Arc::clone(&held.head)),
+        Err(_) | Ok(Err(Error::NoHolder | Error::Lost | Error::Damaged)) => Ok(Arc::clone(&held.head)),
         Ok(head) => Ok(head?.unwrap_or_default()),
     }
 }

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use checked::{Checked, sums_path};
-use health::{Degraded, Health};
+use health::Health;
 use overlay::Overlay;
 use parking_lot::{Mutex, RwLock};
 use redb::{Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
@@ -148,7 +148,7 @@ impl DatabaseFile {
     fn at<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         let file = self.file.read();
         let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
-        act(file).inspect_err(|error| self.health.degrade(Degraded::of_io(error)))
+        act(file).inspect_err(|error| self.health.on_io_error(error))
     }
 
     /// Like [`Self::at`], for an operation that a test can make fail.

@@ -5,7 +5,7 @@
 //!
 //! 1. A new file goes to the disk that is least full, as a share of its size. If that disk fails or runs out of room
 //!    meanwhile, another one is tried.
-//! 2. The files of a disk that is offline count as missing. When it returns, they count again.
+//! 2. The files of a disk that is offline are [suspects](crate::suspects). When it returns, they count again.
 //! 3. Neither the store's writer nor a thread that serves HTTP ever waits for a further disk.
 //!
 //! | module | subject |
@@ -13,7 +13,8 @@
 //! | [`disk`], `threads` | one disk: its state, and the threads that alone touch it |
 //! | [`file`](mod@file), `direct` | open files, and files without their final name |
 //! | [`shelves`] | where a disk keeps what |
-//! | `marker`, `probe` | how a disk is recognised, and when it counts as offline |
+//! | [`removal`] | the one function that unlinks payload files |
+//! | `marker`, `probe` | how a disk is recognised, and when it counts as offline or read-only |
 //! | `setup` | the list of disks: the start, adding and removing |
 //! | `upkeep` | the background work: noticing files that are gone, deleting strays, emptying a disk |
 
@@ -22,6 +23,7 @@ pub(crate) mod disk;
 pub(crate) mod file;
 mod marker;
 mod probe;
+pub(crate) mod removal;
 mod setup;
 pub(crate) mod shelves;
 #[cfg(test)]
@@ -35,12 +37,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use gossip_cdn_protocol::model::layout::SuspectCause;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use self::disk::Disk;
 pub use self::marker::{Owner, owner_of_disks};
 pub use self::setup::{DiskError, DiskSetting};
+use crate::payloads::damage::Evidence;
 use crate::{Shared, Store};
 
 /// The random number that names a disk.
@@ -53,7 +57,7 @@ impl DiskId {
 }
 
 /// Where the file of a payload is. A payload from a backup has the default.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Location {
     pub(crate) disk: DiskId,
     /// Distinguishes the file from earlier ones of the same payload, so that a late report of damage spares it.
@@ -78,6 +82,8 @@ pub enum DiskState {
     Online,
     /// It takes none, and its files move to the other disks.
     Emptying,
+    /// It cannot be written. Its files count, are served, and can be moved.
+    ReadOnly,
     /// It is missing, fails or hangs. The node keeps trying it.
     Offline,
     /// The settings name it, but it has no marker that the node can accept. Nothing is written to it.
@@ -133,6 +139,11 @@ impl Disks {
         !self.further.read().is_empty()
     }
 
+    /// Whether the node has that further disk, in whatever state.
+    pub(crate) fn knows(&self, id: DiskId) -> bool {
+        self.further.read().iter().any(|disk| disk.id == id)
+    }
+
     /// The location of a file that has just got its final name.
     pub(crate) fn locate(&self, disk: &Disk) -> Location {
         Location { disk: disk.id, serial: self.serial.fetch_add(1, Ordering::Relaxed) }
@@ -146,6 +157,11 @@ impl Shared {
             return Some(Arc::clone(&self.folder.disk));
         }
         self.disks.further.read().iter().find(|disk| disk.id == id && disk.is_online()).cloned()
+    }
+
+    /// What to note of a file whose disk is not online. It is gone only if the operator has removed that disk.
+    pub(crate) fn evidence_of_absent_disk(&self, location: Location) -> Evidence {
+        if self.disks.knows(location.disk) { Evidence::File(location, SuspectCause::Offline) } else { Evidence::NoFile(location) }
     }
 
     pub(crate) fn usage_of(&self, disk: &Disk) -> DiskUsage {
@@ -180,8 +196,12 @@ impl Shared {
     /// The error for a file that no disk takes. With all disks offline, that is no lack of space, and may pass.
     fn lack_of_room(&self) -> io::Error {
         let disks = self.disks.further();
-        let are_offline = !disks.is_empty() && !disks.iter().any(|disk| disk.is_online());
-        if are_offline { io::Error::new(io::ErrorKind::ResourceBusy, "all disks are offline") } else { io::ErrorKind::StorageFull.into() }
+        let are_offline = !disks.is_empty() && !disks.iter().any(|disk| disk.is_online() && !disk.is_read_only());
+        if are_offline {
+            io::Error::new(io::ErrorKind::ResourceBusy, "all disks are offline or read-only")
+        } else {
+            io::ErrorKind::StorageFull.into()
+        }
     }
 
     /// Writes a new file of about so many bytes with `work`, on one disk after the other until that succeeds. Adds each

@@ -42,10 +42,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::database::checked::sums_path;
 use crate::disks::disk::Disk;
+use crate::disks::removal::{Reason, Removal};
 use crate::disks::shelves::{Shelf, remove};
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 20;
+pub(super) const FORMAT: u32 = 21;
 const FORMAT_FILE: &str = "store.json";
 
 /// Why a store does not open.
@@ -119,7 +120,19 @@ pub enum OpenError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The database does not open.
+    /// The disk has failed to read or write the database, which says nothing about its content.
+    #[error(
+        "the disk has failed while the database in {} was being opened: {reason}. The data may well be intact, so keep the folder. \
+         Check the disk and the permissions of the files, and start the node again",
+        .dir.display()
+    )]
+    Disk {
+        /// The folder.
+        dir: PathBuf,
+        /// The error of the disk.
+        reason: String,
+    },
+    /// The database is damaged.
     #[error(
         "cannot open the database in {}: {reason}; move the folder aside. Then run `gossip-cdn restore BACKUP --data DIR`, or start \
          with an empty folder, and the node will fetch the data from the other nodes (in a closed network, it needs \
@@ -206,19 +219,13 @@ impl Folder {
         remove(&self.database()).and_then(|()| remove(&self.journal()))
     }
 
-    /// Removes the file of an offloaded payload. Its tree stays.
-    pub(super) fn shed(&self, hash: ContentHash) -> io::Result<()> {
-        remove(&self.disk.payload(hash))
-    }
-
     /// Removes the payload files for which `known` returns false.
     pub(super) fn sweep<E: From<io::Error>>(&self, known: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for byte in 0..=u8::MAX {
             let Shelf { files, trees } = self.disk.shelf(byte)?;
             for hash in files.union(&trees) {
                 if !known(*hash)? {
-                    tracing::debug!(%hash, "removing a payload file that is not in the database");
-                    self.disk.remove(*hash, 0);
+                    self.disk.remove(Removal { hash: *hash, size: None, reason: Reason::Unnamed });
                 }
             }
         }

@@ -30,6 +30,7 @@
 //! | `payloads` | verified reads, Merkle trees, pins, the memory cache, and files that are gone |
 //! | `shards` | the shards of erasure-coded blocks: their format, and their computation |
 //! | `scrub` | the periodic check for bit rot |
+//! | `suspects` | pieces that failed a read or a check: how they are kept, read, checked again and repaired |
 //! | `space` | the storage limit, and what happens when the disk is full |
 //! | `remote` | the remote tier: offloading payload files to an object store |
 //! | `queries`, `copies` | what the protocol core reads |
@@ -59,6 +60,7 @@ mod remote;
 mod scrub;
 mod shards;
 mod space;
+mod suspects;
 mod tables;
 mod upload;
 mod view;
@@ -86,6 +88,7 @@ pub use folder::{OpenError, checked_json};
 use gossip_cdn_protocol::log::outcome::PinChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
+use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
@@ -114,6 +117,7 @@ pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
 use serde::{Deserialize, Serialize};
 pub use shards::striping::{Stripe, Striping};
 pub use space::{Booking, HttpCache};
+pub use suspects::Suspect;
 use tokio::sync::{Semaphore, watch};
 pub use upload::{Observer, Stored, Upload};
 use view::{Memtables, View};
@@ -249,6 +253,9 @@ pub struct Usage {
     pub shards: u64,
     /// Shards whose files are damaged or gone. They count again if their disk returns.
     pub lost_shards: u64,
+    /// Pieces that stay on their disks, but do not count as here until they verify again.
+    #[serde(default)]
+    pub suspects: u64,
     /// Objects that a catch-up has dropped, and that can still be salvaged.
     pub dropped: u64,
     /// For each guest, the bytes of the live versions whose GUIDs name it.
@@ -304,6 +311,7 @@ struct Shared {
     is_verified: AtomicBool,
     hot: Hot,
     shard_hashes: shards::RecentHashes,
+    computed_trees: suspects::unverified::ComputedTrees,
     /// The memory for the buffers of uploads, in bytes.
     buffer_budget: Arc<Semaphore>,
     space: space::SpaceState,
@@ -343,9 +351,9 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Whether no store was ever opened in that folder.
+    /// Whether no store was ever opened in that folder. A folder that cannot be read is not new.
     pub fn is_new(dir: &Path) -> bool {
-        !folder::format_file_path(dir).exists()
+        matches!(folder::format_file_path(dir).try_exists(), Ok(false))
     }
 
     /// Opens the folder and creates what is missing. Locks and checks it, raises the incarnation durably, and sweeps
@@ -571,8 +579,13 @@ impl ReadView {
 
 impl Shared {
     /// Notes that the copy of a payload is damaged. The payload is no longer here for readers, and the next commit
-    /// removes its rows.
+    /// makes it a suspect.
     fn note_damage(&self, hash: ContentHash, evidence: Evidence) {
+        if let Evidence::File(location, SuspectCause::ReadError) = evidence
+            && let Some(disk) = self.online_disk(location.disk)
+        {
+            disk.on_read_error();
+        }
         self.damages.note(hash, evidence);
         self.queue.wake();
     }

@@ -12,11 +12,12 @@
 //!    A large store looks for damaged records and lost files after it has opened ([`super::tables::summary`]).
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
 //!    error are never written. The payloads of running uploads are not deleted.
+//! 6. An error of the disk is never taken for a damaged or an absent database.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -36,6 +37,7 @@ use super::database::checked::sums_path;
 use super::database::health::Health;
 use super::database::triage::unchecked_path;
 use super::database::{self, Database};
+use super::disks::removal::{Reason, Removal};
 use super::disks::{Disks, upkeep};
 use super::folder::faults::Faults;
 use super::folder::{Folder, at};
@@ -76,17 +78,21 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
         if matches!(&error, Error::Io(source) if source.kind() == ErrorKind::StorageFull) {
             return OpenError::Io { path: dir.to_owned(), source: ErrorKind::StorageFull.into() };
         }
+        if health.blames_disk_for(&error) {
+            return OpenError::Disk { dir: dir.to_owned(), reason: error.to_string() };
+        }
         OpenError::Database { dir: dir.to_owned(), reason: error.to_string() }
     };
-    let database = Database::new(options.cache_bytes, health, faults);
+    let database = Database::new(options.cache_bytes, Arc::clone(&health), faults);
     let hasher = ItemHasher::new(&options.cluster);
     let must_check = triage_if_due(&folder, &database, &hasher).map_err(refused)?;
+    let path = database_path(&folder)?;
     // redb panics on some kinds of damage.
-    let db = unless_damaged(|| Ok(open_database(&folder, &database))).map_err(refused)??;
+    let db = unless_damaged(|| database.open(&path)).map_err(refused)?;
     let FolderContent { journal, bytes, recent, damage, summary, is_verified } =
         unless_damaged(|| find(&folder, &db, &options, &hasher, must_check)).map_err(refused)?;
     database.put(db);
-    if !folder.database().exists() {
+    if path != folder.database() {
         at(dir, folder.publish_database())?;
     }
     let view = || recent.view(|| database.begin_read());
@@ -122,6 +128,7 @@ fn try_open(dir: &Path, options: Options, faults: Faults, health: Arc<Health>) -
         is_verified: is_verified.into(),
         hot: Hot::new(options.cache_bytes / 2),
         shard_hashes: Default::default(),
+        computed_trees: Default::default(),
         buffer_budget: Arc::new(tokio::sync::Semaphore::new(crate::upload::BUFFER_BUDGET)),
         space: SpaceState::new(offered),
         remote: Default::default(),
@@ -198,28 +205,27 @@ fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
 /// its records have to be checked because of this triage, or of an earlier one.
 fn triage_if_due(folder: &Folder, database: &Database, hasher: &ItemHasher) -> Result<bool, Error> {
     let path = folder.database();
-    let is_due = path.exists() && (database.health.has_mismatch() || !sums_path(&path).exists());
+    let is_due = path.try_exists()? && (database.health.has_mismatch() || !sums_path(&path).try_exists()?);
     if is_due {
         database.triage(&path, hasher)?;
     }
     Ok(is_due || unchecked_path(&path).try_exists()?)
 }
 
-/// Opens the database, or creates one that does not have its name yet.
-fn open_database(folder: &Folder, database: &Database) -> Result<redb::Database, OpenError> {
+/// The path of the database, or the temporary one at which a new database is created.
+fn database_path(folder: &Folder) -> Result<PathBuf, OpenError> {
     let named = folder.database();
-    let path = if named.exists() {
-        named
-    } else if at(&named, folder.has_payloads())? {
+    if at(&named, named.try_exists())? {
+        return Ok(named);
+    }
+    if at(&named, folder.has_payloads())? {
         // With an empty database the sweep would remove them all.
         return Err(OpenError::Database {
             dir: folder.dir.clone(),
             reason: "the database file store.redb is missing, although the folder contains payload files".to_owned(),
         });
-    } else {
-        folder.temporary_database()
-    };
-    database.open(&path).map_err(|error| OpenError::Database { dir: folder.dir.clone(), reason: error.to_string() })
+    }
+    Ok(folder.temporary_database())
 }
 
 /// What the folder holds: the journal, and in memory the rows that only the journal has.
@@ -239,8 +245,8 @@ struct FolderContent {
 fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHasher, must_check: bool) -> Result<FolderContent, Error> {
     let path = folder.journal();
     // A database without a name has no tables yet.
-    let known = if folder.database().exists() { journal_key(db)? } else { None };
-    let is_there = path.exists();
+    let known = if folder.database().try_exists()? { journal_key(db)? } else { None };
+    let is_there = path.try_exists()?;
     if known.is_some() && !is_there {
         return Err(Error::Corrupted("the journal is missing (the write-ahead log, in the file `journal`)".to_owned()));
     }
@@ -435,7 +441,7 @@ fn sweep(shared: &Shared) -> Result<(), Error> {
     let has_remote = shared.usage.lock().remote.is_some();
     shared.folder.sweep(|hash| {
         if has_remote && view.has(tables::OFFLOADED, &hash.0)? && !view.has(tables::SPARE, &hash.0)? {
-            shared.folder.shed(hash)?;
+            shared.folder.disk.remove(Removal { hash, size: None, reason: Reason::Offloaded });
         }
         needs_file(&view, hash)
     })?;

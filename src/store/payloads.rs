@@ -2,8 +2,8 @@
 //!
 //! 1. Every byte is verified each time that it is read from the disk: a small payload against its hash, and a large one
 //!    by its [`FileReader`].
-//! 2. A copy that fails verification counts as missing from then on ([`damage`]). So does a copy whose file is missing,
-//!    has the wrong length, or gives an I/O error.
+//! 2. A copy that fails verification no longer counts, and stays as a [suspect](crate::suspects). So does a copy whose
+//!    file has the wrong length, or gives an I/O error.
 //!
 //! Garbage collection does not interrupt a reader. The file is only unlinked, and its space is freed when the last
 //! reader closes it.
@@ -28,7 +28,7 @@ use bytes::Bytes;
 use damage::Evidence;
 use file_reader::{FileReader, Files};
 use gossip_cdn_protocol::{ContentHash, StoreError};
-use medium::{Medium, is_damage};
+use medium::{Medium, cause_of};
 use redb::Error;
 use tree::{GROUP, Tree};
 
@@ -101,13 +101,20 @@ fn open_with(
     let mut missed = Location::default();
     for _ in 0..LOOKS {
         let snapshot = snapshot.take();
+        let is_from_snapshot = snapshot.is_some();
         let (size, location) = match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
             None => return Ok(None),
             Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
             Some(PayloadPlace::File(size, location)) => (size, location),
         };
         missed = location;
-        let Some(disk) = shared.online_disk(location.disk) else { continue };
+        let Some(disk) = shared.online_disk(location.disk) else {
+            if is_from_snapshot {
+                continue;
+            }
+            shared.note_damage(hash, shared.evidence_of_absent_disk(location));
+            return Ok(None);
+        };
         let reader = |files| PayloadReader::File(FileReader::new(shared, hash, size, files));
         if disk.is_further() && !waits {
             return Ok(Some(reader(None)));
@@ -123,8 +130,11 @@ fn open_with(
         };
         match medium.and_then(|medium| Files::with_tree(shared, &disk, (hash, size), medium)) {
             Ok(files) => return Ok(files.map(Some).map(reader)),
-            Err(error) if disk.is_further() && (error.kind() == io::ErrorKind::ResourceBusy || is_damage(&error)) => break,
-            Err(error) => return Err(StoreError(format!("cannot open the file of payload {hash}: {error}"))),
+            Err(error) => {
+                let cause = cause_of(&error).ok_or_else(|| StoreError(format!("cannot open the file of payload {hash}: {error}")))?;
+                shared.note_damage(hash, Evidence::File(location, cause));
+                return Ok(None);
+            }
         }
     }
     shared.online_disk(missed.disk).inspect(|disk| disk.chores.lock().needs_check = true);
@@ -222,7 +232,7 @@ mod tests {
     use gossip_cdn_protocol::{Record, Store as _};
 
     use super::super::DamageCounts;
-    use super::super::fixture::{Fixture, blob, content, noise, write};
+    use super::super::fixture::{Fixture, blob, content, flip, noise, write};
     use super::super::folder::Folder;
     use super::file_reader::ReadError;
     use super::tree::TREELESS_MAX;
@@ -288,13 +298,6 @@ mod tests {
         (fixture.reopened(), hash)
     }
 
-    fn flip(path: &std::path::Path, offset: u64) {
-        let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
-        let mut byte = [0];
-        FileExt::read_exact_at(&file, &mut byte, offset).unwrap();
-        FileExt::write_all_at(&file, &[byte[0] ^ 1], offset).unwrap();
-    }
-
     fn file_reader(fixture: &Fixture, hash: ContentHash) -> FileReader {
         match fixture.store.payload(hash).unwrap() {
             Some(PayloadReader::File(file)) => file,
@@ -344,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_a_damaged_copy_no_bad_group_is_read_and_only_that_is_fetched_again() {
+    async fn of_a_damaged_copy_no_bad_group_is_read_and_it_stays_until_another_is_fetched() {
         let bytes = noise(70 * GROUP, 1);
         let (holder, _) = with_payload(&bytes).await;
         let spoil = |fixture: &Fixture| flip(&fixture.store.shared.folder.disk.payload(ContentHash::of(&bytes)), 5 * GROUP as u64 + 7);
@@ -353,18 +356,17 @@ mod tests {
         assert_eq!(first.read(0, 5 * GROUP).unwrap(), bytes[..5 * GROUP]);
         assert!(matches!(first.read(4 * GROUP as u64, 2 * GROUP), Err(ReadError::Damaged)));
         assert_missing(&fixture, hash).await;
-        assert!(fixture.files("payloads").is_empty());
-        // The payload is still missing after a restart.
+        // The payload is still missing after a restart, and still has its file and its tree.
         let fixture = fixture.reopened();
-        assert_eq!(fixture.store.usage().damaged, 1);
+        assert_eq!((fixture.store.usage().damaged, fixture.files("payloads").len()), (1, 2));
         let incoming = fixture.store.incoming(hash, bytes.len() as u64).unwrap();
-        let super::super::Next::Part(part) = incoming.next() else { panic!("a group is missing") };
-        assert_eq!(part.range(), 5 * GROUP as u64..6 * GROUP as u64);
+        let super::super::Next::Part(part) = incoming.next() else { panic!("nothing has arrived") };
         let mut encoded = Vec::new();
         assert!(holder.store.encode(hash, part.range(), &mut encoded).unwrap());
         part.receive(&encoded[..]).unwrap();
         drop(part);
         incoming.finish().await.unwrap();
+        assert_eq!(fixture.store.usage().suspects, 0);
         assert!(fixture.bytes(hash) == Some(bytes));
         assert_eq!((fixture.store.usage().damaged, fixture.store.damage().replaced), (0, 1));
         assert_eq!(fixture.store.missing(None, 9).unwrap(), []);

@@ -1,13 +1,15 @@
 //! Implements [`gossip_cdn_protocol::Store`], the trait through which the protocol core reads from the database.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
 use gossip_cdn_protocol::log::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
-use gossip_cdn_protocol::model::layout::Layout;
+use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::retention::{LocalCopy, LocalShard, Names, Space};
+use gossip_cdn_protocol::model::layout::{Layout, SuspectCause};
 use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::floors::{Floor, Floors};
@@ -157,6 +159,10 @@ impl gossip_cdn_protocol::Store for Store {
         let mut shards = reading(|| self.shared.view()?.shards(hash))?;
         shards.retain(|local| !self.shared.damages.is_noted(local.file.hash));
         Ok(shards)
+    }
+
+    fn suspects(&self, block: ContentHash) -> Result<BTreeMap<Piece, SuspectCause>, StoreError> {
+        reading(|| self.shared.suspect_pieces(block))
     }
 
     fn is_shard(&self, hash: ContentHash) -> Result<bool, StoreError> {

@@ -5,8 +5,7 @@
 //! 2. The scrub reads at most [`Pace::rate`] bytes per second, in steps of 1 MiB on the blocking pool, to leave most of
 //!    the disk's bandwidth to clients.
 //! 3. A pass also resumes when the store is reopened after a disk error.
-//! 4. A corrupt payload counts as missing and is fetched again from another node, just as when a reader finds it
-//!    ([`crate::payloads`]).
+//! 4. A corrupt payload becomes a suspect and is repaired, just as when a reader finds it ([`crate::suspects`]).
 //! 5. A pass ends with a check of the records and their indexes. Indexes that are wrong are rebuilt at once.
 
 pub(crate) mod inspection;

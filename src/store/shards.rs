@@ -75,16 +75,18 @@ impl View {
         Ok(shards)
     }
 
-    /// Whether a file with that hash would be a missing payload or a lost shard.
+    /// Whether a file with that hash would be a missing payload, a lost shard or a suspect.
     pub(crate) fn lacks(&self, hash: ContentHash) -> Result<bool, Error> {
-        Ok(self.has(tables::MISSING, &hash.0)? || self.has(tables::SHARD_FILES, &hash.0)? && !self.has(tables::PAYLOADS, &hash.0)?)
+        let is_lost_shard = self.has(tables::SHARD_FILES, &hash.0)? && !self.has(tables::PAYLOADS, &hash.0)?;
+        Ok(is_lost_shard || self.has(tables::MISSING, &hash.0)? || self.has(tables::SUSPECTS, &hash.0)?)
     }
 }
 
 impl Store {
     /// What this node can send of a block.
     pub fn inventory(&self, block: ContentHash) -> Result<Inventory, StoreError> {
-        let mut inventory = Inventory { is_whole: self.holds(block)?, ..Inventory::default() };
+        let suspects = self.suspects(block)?.into_keys().collect();
+        let mut inventory = Inventory { is_whole: self.holds(block)?, suspects, ..Inventory::default() };
         for LocalShard { shard, file } in self.shards(block)? {
             let hashes = reading(|| Ok(self.shared.view()?.get(tables::SHARD_FILES, &file.hash.0)?.map(|row| row.value().1.to_vec())))?;
             inventory.shards.insert(shard, hashes.unwrap_or_default().as_chunks().0.iter().copied().map(ContentHash).collect());
@@ -162,7 +164,8 @@ impl Store {
 /// it has. The file counts once it has matched its hash. Blocks.
 pub(crate) fn list_by_label(shared: &Arc<Shared>, hash: ContentHash, file: &dyn ReadAt, length: u64) -> io::Result<bool> {
     let mut label = [0; LABEL];
-    file.read_exact_at(length.saturating_sub(LABEL as u64), &mut label)?;
+    let Some(offset) = length.checked_sub(LABEL as u64) else { return Ok(false) };
+    file.read_exact_at(offset, &mut label)?;
     let Some((block, shard)) = striping::read_label(&label) else { return Ok(false) };
     let is_needed = reading(|| {
         let view = shared.view()?;

@@ -188,6 +188,8 @@ tables! {
     44 SUMMARY: u8 => &[u8], "summary_v1";
     /// The GUIDs of the stored links.
     45 LINKS: &[u8; 16] => (), "links_v1";
+    /// Payloads whose bytes stay although they are not in [`PAYLOADS`], as JSON: see [`super::suspects`].
+    46 SUSPECTS: &[u8; 32] => &[u8], "suspects_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

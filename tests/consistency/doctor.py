@@ -190,7 +190,7 @@ def disk_fails(operator, healthy, _, sick):
 def only_copies_on_a_stopped_node(operator, healthy, _, sick):
     stock(operator.cluster, copies=1)
     sick.stop(signal.SIGTERM)
-    operator.hears(healthy, "no copy on a node that answers", "start the nodes that are down")
+    operator.hears(healthy, "no copy on a node or disk that answers", "start the nodes that are down")
     operator.hears(sick, sick.authority, "systemctl start")
     sick.start()
 
@@ -199,10 +199,10 @@ def only_copies_on_a_stopped_node(operator, healthy, _, sick):
 def two_of_five_destroyed(operator, healthy, *others):
     files = stock(operator.cluster, copies=2, count=90)
     ids = destroy(*others[-2:])
-    operator.hears(healthy, "no copy on a node that answers", "gossip-cdn member forget")
+    operator.hears(healthy, "no copy on a node or disk that answers", "gossip-cdn member forget")
     operator.forgets(*ids)
     for node in operator.cluster.running():
-        operator.hears(node, "lost", "upload the files again")
+        operator.hears(node, "damaged", "upload the same content again")
     for key in lost_files(healthy):
         put(healthy, key, files[key])
 

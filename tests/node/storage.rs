@@ -8,3 +8,4 @@ pub(crate) mod durability;
 mod full_disk;
 mod restore;
 pub(crate) mod shards;
+mod suspects;

@@ -1,4 +1,4 @@
-"""Measures `bucket restore`, expiry and listings at full size, on three nodes of the release binary. Needs wrk and faketime.
+"""Measures `bucket restore`, expiry and listings at full size, on three nodes of an optimised binary. Needs wrk and faketime.
 
     tests/s3/run undo.py restore    100,000 objects are overwritten or deleted, and put back
     tests/s3/run undo.py expiry     1,000 of 1,000,000 objects are due

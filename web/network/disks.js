@@ -4,7 +4,7 @@ import { h, show } from '../dom.js';
 import { count, size } from '../format.js';
 import { disks as texts } from '../texts.js';
 
-const inUse = ({ state }) => state === 'online' || state === 'emptying';
+const inUse = ({ state }) => ['online', 'emptying', 'read-only'].includes(state);
 const stateOf = ({ state }) => texts.states[state] ?? state;
 
 function row([path, disk]) {

@@ -33,7 +33,7 @@ function nodes(network) {
 
 function copies({ files: counts }) {
   if (!counts) return [texts.files, '–'];
-  const atRisk = counts.under_replicated + counts.unavailable + counts.lost;
+  const atRisk = counts.under_replicated + counts.unavailable + counts.damaged + counts.lost;
   const number = h('span', { className: atRisk ? 'dead' : 'calm' }, count(atRisk || counts.replicated));
   return [h('a', { href: atRisk ? '#/at-risk' : '#/files' }, texts.files), number, atRisk ? texts.atRisk : texts.safe];
 }

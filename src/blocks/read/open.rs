@@ -6,7 +6,7 @@
 //! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its size differs from
 //!    the size in the record.
 //! 3. The store verifies every byte that is read. A corrupt payload counts as missing, so it is fetched again from
-//!    another node (read repair).
+//!    another node (read repair). If no node has an intact one, the reader combines the damaged ones.
 
 use std::time::Duration;
 
@@ -16,25 +16,27 @@ use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
 use tokio::task::spawn_blocking;
 
-use super::Opened;
 use super::stream::Source;
-use crate::{Blocks, Error};
+use super::{Opened, Reader};
+use crate::Error;
 
 /// How long a reader waits for the first byte of a payload that is not here. A guess: longer than people wait, shorter
 /// than proxies do.
 const FIRST_BYTE: Duration = Duration::from_secs(30);
+/// How often a reader that waits for bytes looks whether any transfer is still bringing them.
+const STALL_CHECK: Duration = Duration::from_secs(1);
 
 /// A payload that a record names, and what is needed to fetch it.
 #[derive(Clone)]
 pub(super) struct Wanted {
-    blocks: Blocks,
+    reader: Reader,
     missing: Missing,
 }
 
-impl Blocks {
+impl Reader {
     /// Opens a block that a record names, to be read from `from` on. `here` is what the store has of it.
-    pub(super) async fn open(&self, missing: Missing, here: Option<PayloadReader>, from: u64) -> Result<Opened, Error> {
-        let wanted = || Wanted { blocks: self.clone(), missing: missing.clone() };
+    pub(super) async fn open_stored(&self, missing: Missing, here: Option<PayloadReader>, from: u64) -> Result<Opened, Error> {
+        let wanted = || Wanted { reader: self.clone(), missing: missing.clone() };
         let (source, is_hit) = match here {
             // A complete payload in memory needs no check.
             Some(PayloadReader::Inline(bytes)) if bytes.len() as u64 == missing.size => (Source::Memory(bytes), true),
@@ -67,12 +69,12 @@ impl Wanted {
 
     /// Fetches the payload. Returns when it is here, or when bytes beyond `from` are arriving.
     pub(super) async fn fetch(&self, from: u64) -> Result<Source, Error> {
-        if matches!(self.blocks.store.room_to_fetch(std::slice::from_ref(&self.missing)), Ok(false)) {
+        if matches!(self.reader.blocks().store.room_to_fetch(std::slice::from_ref(&self.missing)), Ok(false)) {
             return Err(Error::NoRoom);
         }
         match tokio::time::timeout(FIRST_BYTE, self.search(from)).await.unwrap_or(Err(Error::NoHolder)) {
             // The payload fitted alone, but it may have been in a batch that did not, or others have taken its room.
-            Err(Error::NoHolder) if matches!(self.blocks.store.room_for(self.missing.size.max(MAX_BATCH_BYTES)), Ok(false)) => {
+            Err(Error::NoHolder) if matches!(self.reader.blocks().store.room_for(self.missing.size.max(MAX_BATCH_BYTES)), Ok(false)) => {
                 Err(Error::NoRoom)
             }
             searched => searched,
@@ -82,7 +84,7 @@ impl Wanted {
     async fn search(&self, from: u64) -> Result<Source, Error> {
         let Missing { hash, size, .. } = self.missing;
         // The core must hear of this reader even if bytes are arriving already: their transfer may be throttled.
-        let want = self.blocks.driver.want(self.missing.clone()).await;
+        let want = self.reader.blocks().driver.want(self.missing.clone()).await;
         if size <= INLINE_MAX as u64 {
             want.await?;
             return self.here_now();
@@ -91,7 +93,7 @@ impl Wanted {
         // the next transfer.
         let begun = async {
             loop {
-                let mut arriving = self.blocks.store.next_arriving(hash).await;
+                let mut arriving = self.reader.blocks().store.next_arriving(hash).await;
                 if arriving.wait_beyond(from).await.is_ok() {
                     return arriving;
                 }
@@ -108,15 +110,32 @@ impl Wanted {
         }
     }
 
+    /// Reads on at `from` with the good parts of all pieces.
+    pub(super) async fn combine(&self, from: u64) -> Result<Source, Error> {
+        self.reader.combine(self.missing.block(), from..from + 1).await
+    }
+
+    /// Waits until no transfer is running, and [`Self::combine`] succeeds. Every holder may have found damage halfway.
+    pub(super) async fn combine_when_stalled(&self, from: u64) -> Source {
+        loop {
+            tokio::time::sleep(STALL_CHECK).await;
+            if !self.reader.blocks().store.is_arriving(self.missing.hash)
+                && let Ok(source) = Box::pin(self.combine(from)).await
+            {
+                return source;
+            }
+        }
+    }
+
     /// Waits until the running transfer has stored the payload.
     pub(super) async fn await_transfer(&self) -> Result<Source, Error> {
-        self.blocks.driver.want(self.missing.clone()).await.await?;
+        self.reader.blocks().driver.want(self.missing.clone()).await.await?;
         self.here_now()
     }
 
     /// Opens the payload that was just fetched. It can only be missing if a newer version has replaced its version.
     fn here_now(&self) -> Result<Source, Error> {
-        self.source(self.blocks.store.payload(self.missing.hash)?.ok_or(Error::NoHolder)?)
+        self.source(self.reader.blocks().store.payload(self.missing.hash)?.ok_or(Error::NoHolder)?)
     }
 
     /// Checks the size and makes a source. A payload of another size cannot belong to an honest record, so the record
@@ -141,13 +160,19 @@ pub(super) mod tests {
     use gossip_cdn_protocol::model::item::StateHash;
     use gossip_cdn_protocol::{BlobId, Block, Content, ContentHash, NodeId, Payload, Persist, Record, Stamp, VectorClock, Version};
     use gossip_cdn_runtime::driver::{self, Inbox};
+    use gossip_cdn_runtime::peers::{Peers, own_key};
     use gossip_cdn_server::tasks::Tasks;
     use gossip_cdn_store::{INLINE_MAX, Next, Options, Pin, Store, Writer};
     use tokio::time::Instant;
     use uuid::Uuid;
 
     use super::*;
+    use crate::Blocks;
     use crate::read::stream;
+
+    fn reader(blocks: &Blocks) -> Reader {
+        Reader::new(blocks.clone(), Peers::new(&own_key(&blocks.store), Default::default()), "test".to_owned())
+    }
 
     /// Blocks in a folder of their own, and a core that never answers. Nothing is committed until the writer runs.
     fn blocks(dir: &std::path::Path) -> (Blocks, Writer, Inbox) {
@@ -186,7 +211,7 @@ pub(super) mod tests {
 
     /// Opens a payload for a record that says it has `size` bytes.
     async fn opened(blocks: &Blocks, hash: ContentHash, size: u64) -> Result<Opened, Error> {
-        blocks.open(Missing { hash, size, key: blocks.store.key(BlobId(Uuid::nil())) }, blocks.store.payload(hash)?, 0).await
+        reader(blocks).open_stored(Missing { hash, size, key: blocks.store.key(BlobId(Uuid::nil())) }, blocks.store.payload(hash)?, 0).await
     }
 
     /// The source of a payload that is here.
@@ -204,7 +229,7 @@ pub(super) mod tests {
         let _incoming = blocks.store.incoming(hash, 0).unwrap();
         let arriving = blocks.store.next_arriving(hash).await;
         let missing = Missing { hash, size: 10, key: blocks.store.key(BlobId(Uuid::nil())) };
-        let body = stream::read(Source::Arriving(arriving, Box::new(Wanted { blocks, missing })), 0..10);
+        let body = stream::read(Source::Arriving(arriving, Box::new(Wanted { reader: reader(&blocks), missing })), 0..10);
         let chunks: std::io::Result<Vec<Bytes>> = futures_util::TryStreamExt::try_collect(body).await;
         assert_eq!(chunks.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     }

@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use gossip_cdn_runtime::peers::RemoteReader;
+use gossip_cdn_runtime::peers::{Combiner, RemoteReader};
 use gossip_cdn_store::{Arriving, FileReader, ReadError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
@@ -57,6 +57,8 @@ pub(super) enum Source {
     Arriving(Arriving, Box<Wanted>),
     /// They are at other nodes, and are not stored here.
     Elsewhere(Box<RemoteReader>),
+    /// No copy is intact, so they are put together from the good parts of all pieces.
+    Combined(Combiner),
 }
 
 impl Source {
@@ -65,7 +67,7 @@ impl Source {
         match self {
             Self::Arriving(..) => true,
             Self::File(file, _) => !file.is_from_remote(),
-            Self::Memory(_) | Self::Elsewhere(_) => false,
+            Self::Memory(_) | Self::Elsewhere(_) | Self::Combined(_) => false,
         }
     }
 }
@@ -116,15 +118,31 @@ impl Reader {
                     break bytes.slice(start..start + length);
                 }
                 Source::Elsewhere(remote) => break remote.next(self.offset..self.end).await?,
+                Source::Combined(combiner) => break Box::pin(combiner.next(self.offset..self.end)).await?,
                 Source::File(file, _) => (file.clone(), self.end.min(file.size())),
-                Source::Arriving(arriving, _) => {
-                    let verified = arriving.wait_beyond(self.offset).await;
-                    if verified.is_err() && arriving.has_left_its_disk() {
-                        self.source = Box::pin(self.replacement()).await?;
-                        continue;
+                Source::Arriving(arriving, wanted) => {
+                    let verified = tokio::select! {
+                        biased;
+                        verified = arriving.wait_beyond(self.offset) => verified,
+                        combined = wanted.combine_when_stalled(self.offset) => {
+                            self.source = combined;
+                            continue;
+                        }
+                    };
+                    match verified {
+                        Ok(verified) => (arriving.file(), verified.min(self.end)),
+                        // The payload may have come in another way, or may be on its way to another disk.
+                        Err(_) if arriving.is_over() => {
+                            self.source = Box::pin(self.replacement()).await?;
+                            continue;
+                        }
+                        Err(_) => {
+                            return Err(io::Error::new(
+                                io::ErrorKind::TimedOut,
+                                "the transfer of the blob from another node was interrupted",
+                            ));
+                        }
                     }
-                    let stalled = || io::Error::new(io::ErrorKind::TimedOut, "the transfer of the blob from another node was interrupted");
-                    (arriving.file(), verified.map_err(|_| stalled())?.min(self.end))
                 }
             };
             match read_file(file, self.offset, self.length(readable)?).await {
@@ -140,13 +158,17 @@ impl Reader {
 
     /// The source to continue with, after the present one has turned out to be damaged.
     async fn replacement(&self) -> io::Result<Source> {
-        let replacement = match &self.source {
-            Source::File(_, wanted) => wanted.fetch(self.offset).await.ok(),
+        let beyond_repair = || io::Error::other("the local copy of the blob is damaged, and no other node can supply that part");
+        let (wanted, intact) = match &self.source {
+            Source::File(_, wanted) => (wanted, wanted.fetch(self.offset).await),
             // Only a stored copy can be repaired. The next read finds the damage again.
-            Source::Arriving(_, wanted) => wanted.await_transfer().await.ok(),
-            Source::Memory(_) | Source::Elsewhere(_) => None,
+            Source::Arriving(_, wanted) => (wanted, wanted.await_transfer().await),
+            Source::Memory(_) | Source::Elsewhere(_) | Source::Combined(_) => return Err(beyond_repair()),
         };
-        replacement.ok_or_else(|| io::Error::other("the local copy of the blob is damaged, and no intact copy could be fetched"))
+        match intact {
+            Ok(source) => Ok(source),
+            Err(_) => wanted.combine(self.offset).await.map_err(|_| beyond_repair()),
+        }
     }
 
     /// How many bytes to read next, if the source ends at `readable`.

@@ -19,11 +19,16 @@ pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Find
         Err(error) => return Some(Finding::unknown(CHECK, error.to_string())),
     };
     let Some(files) = files else { return Some(Finding::unknown(CHECK, format!("{detail} Try again later, or ask another node."))) };
-    Some(if files.lost > 0 {
+    // The list has all three kinds of files, so deleting is advised only if none of them can come back.
+    Some(if files.lost > 0 && files.damaged + files.unavailable == 0 {
         Finding::fault(CHECK, detail, format!("`gossip-cdn ls --lost` lists the lost files; {REPLACE_LOST}"))
+    } else if files.damaged > 0 {
+        let remedy = "`gossip-cdn ls --lost` lists the files. The nodes keep their damaged copies, and keep trying to repair them. To \
+            repair one now, upload the same content again, or restore a backup as an additional node";
+        Finding::fault(CHECK, detail, remedy)
     } else if files.unavailable > 0 {
-        let remedy = "start the nodes that are down, because they may have the only copies; `gossip-cdn ls --lost` lists the files. If \
-            these nodes are gone for good, run `gossip-cdn member forget ID --yes`";
+        let remedy = "start the nodes that are down, because they may have the only copies, and bring back any disk that is offline or \
+            fails reads; `gossip-cdn ls --lost` lists the files. If these nodes are gone for good, run `gossip-cdn member forget ID --yes`";
         Finding::fault(CHECK, detail, remedy)
     } else if files.under_replicated > 0 {
         let remedy = "`gossip-cdn ls --at-risk` lists the files. If a node has just joined, wait until it has its copies. Start \

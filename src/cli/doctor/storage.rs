@@ -24,7 +24,10 @@ pub(super) fn damage(damage: &Damage) -> Finding {
         ),
         (missing, _) => Finding::fault(
             "payloads",
-            format!("the copies of {} are damaged or gone from this node's disk, and have not been replaced yet", counted(missing, "file")),
+            format!(
+                "the copies of {} are unreadable, damaged or gone from this node's disk, and have not been replaced yet",
+                counted(missing, "file")
+            ),
             "bring back a disk that is offline, start a node that has a good copy, upload the same files again, or copy them back into the folder `payloads` and \
              restart the node; it keeps trying to repair them",
         ),
@@ -128,6 +131,11 @@ pub(super) fn further_disk(path: &str, disk: &DiskResponse) -> Finding {
                 "mount or repair it, and the node uses it again. If you have replaced it, run `gossip-cdn disk add {path} --force`; to do \
                  without it, run `gossip-cdn disk rm {path} --force`"
             ),
+        ),
+        DiskState::ReadOnly => Finding::fault(
+            "disk",
+            format!("{path} is read-only: {why}. Its files are served, but it takes no new ones"),
+            format!("check it and mount it for writing, or move its files to the other disks with `gossip-cdn disk rm {path}`"),
         ),
         DiskState::Unmarked => Finding::fault(
             "disk",

@@ -36,7 +36,7 @@ pub(super) async fn attach(config: &NodeConfig, store: &Store) -> Result<(), Sta
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, DiskError> + Send + 'static) -> Result<T, StartError> {
-    spawn_blocking(work).await.map_err(std::io::Error::other)?.map_err(|error| StartError::Config(error.to_string()))
+    spawn_blocking(work).await.map_err(std::io::Error::other)?.map_err(StartError::Disks)
 }
 
 impl Opening<'_> {

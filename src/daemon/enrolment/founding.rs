@@ -41,13 +41,13 @@ pub(super) struct Joining {
 }
 
 impl Joining {
-    pub(super) fn is_under_way(dir: &Path) -> bool {
-        dir.join(FILE_NAME).exists()
+    pub(super) fn is_under_way(dir: &Path) -> Result<bool, OpenError> {
+        dir.join(FILE_NAME).try_exists().map_err(|error| unusable(dir, error))
     }
 
     /// Reads the file, or creates it with that key.
     pub(super) fn resume(dir: &Path, key: [u8; 32]) -> Result<Self, OpenError> {
-        if Self::is_under_way(dir) {
+        if Self::is_under_way(dir)? {
             return fs::read(dir.join(FILE_NAME)).and_then(|json| checked_json::from_slice(&json)).map_err(|error| unusable(dir, error));
         }
         let joining = Self { key, stored: None };

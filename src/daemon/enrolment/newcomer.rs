@@ -19,15 +19,12 @@ pub(super) fn mark(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-pub(crate) fn is_marked(dir: &Path) -> bool {
-    dir.join(FILE_NAME).exists()
+pub(crate) fn is_marked(dir: &Path) -> io::Result<bool> {
+    dir.join(FILE_NAME).try_exists()
 }
 
-/// At a newcomer, starts the task that waits until it has taken its place, and removes the file.
+/// Starts the task that waits until a newcomer has taken its place, and removes the file.
 pub(crate) fn watch(dir: &Path, driver: &Handle, jobs: &Jobs) -> Gate {
-    if !is_marked(dir) {
-        return Gate::default();
-    }
     let (path, driver, unfilled) = (dir.join(FILE_NAME), driver.clone(), Gate::closed(|| Error::Unfilled));
     let watched = unfilled.clone();
     jobs.spawn("newcomer", move || async move {

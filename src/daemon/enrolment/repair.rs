@@ -4,6 +4,7 @@
 //! 2. It changes nothing until a member confirms that the network has a majority without it, and keeps several copies.
 //!    Meanwhile its peers do not count it as empty.
 //! 3. No node does this twice in a day, because its disk is then probably failing.
+//! 4. A read error is no damage. The node then exits, and changes nothing.
 
 use gossip_cdn_protocol::model::admission::NetworkSecret;
 use gossip_cdn_runtime::greeting::{Health, Standing};
@@ -29,7 +30,7 @@ impl Opening<'_> {
         if config.remote_tier.is_some() {
             return Err(refusal("it has a remote tier (--payloads)"));
         }
-        if SecondNetwork::is_recorded(self.dir) {
+        if SecondNetwork::is_recorded(self.dir)? {
             return Err(refusal("its data belongs to a second network"));
         }
         if set_aside::last(self.dir).is_some_and(|last| crate::wall().0.abs_diff(last.0) < DAY) {

@@ -30,14 +30,14 @@ pub(crate) struct SecondNetwork {
 }
 
 impl SecondNetwork {
-    pub(super) fn is_recorded(dir: &Path) -> bool {
-        dir.join(FILE_NAME).exists()
+    pub(super) fn is_recorded(dir: &Path) -> io::Result<bool> {
+        dir.join(FILE_NAME).try_exists()
     }
 
     /// The meeting that the folder records, if it still concerns the node.
     pub(crate) fn read(dir: &Path, identity: &Identity) -> io::Result<Option<Self>> {
         let path = dir.join(FILE_NAME);
-        let found: Option<Self> = path.exists().then(|| checked_json::from_slice(&std::fs::read(path)?)).transpose()?;
+        let found: Option<Self> = path.try_exists()?.then(|| checked_json::from_slice(&std::fs::read(path)?)).transpose()?;
         Ok(found.filter(|found| identity.node_credentials.as_ref().is_some_and(|credentials| credentials.network == found.own)))
     }
 

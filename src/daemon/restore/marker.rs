@@ -53,7 +53,7 @@ impl Marker {
 
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(FILE_NAME);
-        path.exists().then(|| Ok(serde_json::from_slice(&fs::read(path)?)?)).transpose()
+        path.try_exists()?.then(|| Ok(serde_json::from_slice(&fs::read(path)?)?)).transpose()
     }
 
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {

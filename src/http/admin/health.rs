@@ -107,28 +107,29 @@ pub(crate) async fn at_risk(
         blob
     };
     let mut next = query.after.as_deref().map(str::parse::<BlobId>).transpose()?;
-    let (mut pages, mut unanswered) = (pin!(service.health.checker.pages(next, least).take(PAGES)), false);
+    let (mut pages, mut recoverable) = (pin!(service.health.checker.pages(next, least).take(PAGES)), false);
     while blobs.len() < MAX_LISTED
         && let Some(page) = pages.try_next().await?
     {
-        unanswered |= page.files.iter().any(|file| file.safety == Safety::Unavailable);
+        recoverable |= page.files.iter().any(|file| matches!(file.safety, Safety::Unavailable | Safety::Damaged));
         blobs.extend(page.files.into_iter().map(describe));
         next = page.next;
     }
     let absent = service.absent_members().await?.iter().map(ToString::to_string).collect();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage { blobs, absent, unanswered, next: next.map(|blob| blob.to_string()) }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage { blobs, absent, recoverable, next: next.map(|blob| blob.to_string()) }))
 }
 
 /// Adds the last count to the metrics. Until there is one, they are absent.
 pub(super) async fn register(registry: &mut Registry, service: &Service) -> Result<(), Error> {
     let (Some(report), _) = service.health.report(false).await? else { return Ok(()) };
-    let FileCounts { replicated, copying, under_replicated, unavailable, lost } = report.files;
+    let FileCounts { replicated, copying, under_replicated, unavailable, damaged, lost } = report.files;
     let files = Family::<[(&'static str, &'static str); 1], Gauge<u64, AtomicU64>>::default();
     for (state, count) in [
         ("replicated", replicated),
         ("copying", copying),
         ("under_replicated", under_replicated),
         ("unavailable", unavailable),
+        ("damaged", damaged),
         ("lost", lost),
     ] {
         files.get_or_create(&[("state", state)]).set(count);

@@ -126,8 +126,9 @@ fn further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) 
     let states = disks.iter().flat_map(|(path, disk)| {
         DiskState::ALL.map(|state| (vec![("path", path.clone()), ("state", state.name().to_owned())], u64::from(disk.state == state)))
     });
-    let unusable = disks.values().filter(|disk| matches!(disk.state, DiskState::Offline | DiskState::Unmarked)).count();
-    register_gauges(registry, &[("payload_disks_unusable", "Further disks that are offline or unmarked", unusable as u64)]);
+    let unusable =
+        disks.values().filter(|disk| matches!(disk.state, DiskState::ReadOnly | DiskState::Offline | DiskState::Unmarked)).count();
+    register_gauges(registry, &[("payload_disks_unusable", "Further disks that are read-only, offline or unmarked", unusable as u64)]);
     registry.register("payload_disk_state", "1 for the present state of each further disk", Samples::Gauges(states.collect()));
 }
 
@@ -199,6 +200,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
         ("object_store_failing", "1 while requests to the object store are failing", store.is_remote_tier_failing.into()),
         ("payloads_short", "Under-replicated payloads that this node stores or should store", placement.short as u64),
         ("payloads_open", "Payloads in the repair queue, waiting for a transfer or a replica check", placement.open as u64),
+        ("payloads_suspect", "Copies and shards that are kept, but do not count until they verify again", usage.suspects),
         ("payloads_damaged", "Payloads whose local copy was damaged and has not been replaced yet", usage.damaged),
         ("scrub_running", "1 while a scrub (integrity check of stored data) is running", u64::from(scrub.running)),
         ("scrub_payloads", "Payloads checked by the current or last scrub", scrub.payloads),

@@ -29,7 +29,8 @@ pub struct Shard {
 }
 
 /// What a node can keep of a block.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Piece {
     /// All its bytes.
     Whole,

@@ -104,6 +104,9 @@ impl Placement {
             if !answer.hashes.contains(&hash) && records.holds(hash)? {
                 answer.cached.insert(hash);
             }
+            if let Some(cause) = records.store().suspects(hash)?.into_values().max() {
+                answer.suspects.insert(hash, cause);
+            }
         }
         Ok(answer)
     }
@@ -126,11 +129,14 @@ impl Placement {
             let holdings = count.holdings(cx, payload.hash)?;
             // Reading the records of each block would slow down the completion of a large file.
             let code = if count.counting == Counting::All { self.code_of(cx.records, payload.block())? } else { None };
+            let own_suspects = cx.records.store().suspects(payload.hash)?.into_values();
+            let other_suspects = count.answers.values().filter_map(|keeps| keeps.suspects.get(&payload.hash).copied());
             payloads.push(Redundancy {
                 copies: holdings.copies(),
                 wanted: code.map_or(whole_copies, |code| code.parity() + 1).min(nodes),
                 is_cached: count.answers.iter().any(|(id, keeps)| keeps.cached.contains(&payload.hash) && cx.members.trusts(*id)),
                 is_converting: holdings.0.iter().any(|(_, piece)| piece.shard().map(Shard::code) != code),
+                suspect: own_suspects.chain(other_suspects).max(),
             });
         }
         Ok(CopyCounts { payloads, is_complete: !others().any(|member| count.is_silent(member.id)) })

@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use crate::model::member::UPGRADE_ADVICE;
 
 /// The protocol version that this release sends.
-pub const VERSION: u32 = 7;
+pub const VERSION: u32 = 8;
 /// The version of the first release. Earlier builds did not change their formats in two steps.
-const FIRST_RELEASED: u32 = 7;
+const FIRST_RELEASED: u32 = 8;
 
 /// Another node uses a protocol version that does not work with this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn released_versions_accept_their_neighbours_and_nothing_else() {
-        assert_eq!([7, 8, 9].map(accepted_by), [7..=8, 7..=9, 8..=10]);
+        assert_eq!([8, 9, 10].map(accepted_by), [8..=9, 8..=10, 9..=11]);
         assert_eq!([VERSION, VERSION + 1].map(check_version), [Ok(()); 2]);
         for theirs in [0, VERSION - 2, VERSION + 2, u32::MAX] {
             assert_eq!(check_version(theirs), Err(Incompatible { theirs }));

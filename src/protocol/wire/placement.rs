@@ -10,7 +10,7 @@ use crate::model::horizon::Horizon;
 use crate::model::ids::ContentHash;
 use crate::model::layout::code::{Piece, Shard};
 use crate::model::layout::retention::Names;
-use crate::model::layout::{Layout, MAX_ZONE};
+use crate::model::layout::{Layout, MAX_ZONE, SuspectCause};
 
 /// Most payloads in one question.
 pub const MAX_COUNTED: usize = 256;
@@ -28,6 +28,9 @@ pub struct Keeps {
     /// In an answer, the payloads of the request that the sender has only in its cache.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cached: BTreeSet<ContentHash>,
+    /// In an answer, the payloads of the request of which the sender has a suspect piece.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub suspects: BTreeMap<ContentHash, SuspectCause>,
 }
 
 impl Keeps {
@@ -58,7 +61,7 @@ pub struct HandoffRequest {
 
 impl Rules for Keeps {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        at_most(self.hashes.len().max(self.shards.len()).max(self.cached.len()), MAX_COUNTED)?;
+        at_most(self.hashes.len().max(self.shards.len()).max(self.cached.len()).max(self.suspects.len()), MAX_COUNTED)?;
         self.shards.values().try_for_each(|shards| at_most(shards.len(), MAX_REPORTED_SHARDS))
     }
 }

@@ -1,6 +1,6 @@
 //! Wire messages for finding, reading and checking the shards of a block. They do not pass through the protocol core.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,22 @@ pub struct Inventory {
     pub is_whole: bool,
     /// Its shards, each with the hashes of all shards of that code. A shard that was found on a disk has none.
     pub shards: BTreeMap<Shard, Vec<ContentHash>>,
+    /// Its suspect pieces, which only an [`UnverifiedRequest`] reads.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub suspects: BTreeSet<Piece>,
+}
+
+/// Asks for what a piece has of one stripe, whether it is intact or not. Answered by bytes, which the caller verifies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnverifiedRequest {
+    /// The block.
+    pub hash: ContentHash,
+    /// Its length in bytes.
+    pub size: u64,
+    /// The piece.
+    pub piece: Piece,
+    /// The number of the stripe.
+    pub stripe: u64,
 }
 
 /// Asks for what a shard has of some stripes. A node without that shard computes it from its whole copy. Answered by

@@ -1,4 +1,4 @@
-//! The peer routes for the shards of a block: which ones this node has, their bytes, and their hashes.
+//! The peer routes for the pieces of a block: which ones this node has, their bytes, and their hashes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use actix_web::web::{Bytes, Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::wire::{HashesRequest, MAX_STRIPES, StripesRequest};
+use gossip_cdn_protocol::wire::{HashesRequest, MAX_STRIPES, StripesRequest, UnverifiedRequest};
 use gossip_cdn_protocol::{Block, ContentHash, Store as _};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{Store, Stripe, Striping};
@@ -23,6 +23,8 @@ use crate::driver::Handle;
 pub(super) const MAX_WITNESSING: usize = 32;
 /// After this time the caller is asked to come back, while the work goes on.
 const WITNESS_WAIT: Duration = Duration::from_secs(5);
+/// Most bytes in the answer to an [`UnverifiedRequest`]: a whole block without a tree.
+const MAX_UNVERIFIED: u64 = 1 << 20;
 
 /// Bytes that count against the limit on transfers until they are sent.
 struct Unsent {
@@ -54,6 +56,19 @@ pub(super) async fn on_stripes(request: HttpRequest, body: Payload, context: Dat
     let read = spawn_blocking(move || store.read_shard(Block { hash, size }, shard, stripes).map(|bytes| Unsent { bytes, _permit }));
     let read = read.await.map_err(Problem::internal)?.inspect_err(|error| tracing::debug!(%hash, %shard, %error, "cannot send a shard"));
     Ok(HttpResponse::Ok().insert_header(ContentType::octet_stream()).body(Bytes::from_owner(read.map_err(|_| errors::no_payload(hash))?)))
+}
+
+pub(super) async fn on_unverified(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+    let length = |asked: &UnverifiedRequest| asked.size.min(MAX_UNVERIFIED);
+    let (UnverifiedRequest { hash, size, piece, stripe }, _permit) = ask(&request, body, &context, length).await?;
+    // A faulty disk may have put the bytes of any other file into this one.
+    if !is_trusted(caller(&request, &context)?, &context).await? {
+        return Err(errors::other_owner("only trusted nodes may read bytes that are not verified"));
+    }
+    let store = context.store.clone();
+    let read = spawn_blocking(move || store.read_unverified(Block { hash, size }, piece, stripe).map(|bytes| Unsent { bytes, _permit }));
+    let part = read.await.map_err(Problem::internal)?.map_err(|_| errors::no_payload(hash))?;
+    Ok(HttpResponse::Ok().insert_header(ContentType::octet_stream()).body(Bytes::from_owner(part)))
 }
 
 pub(super) async fn on_witness(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {

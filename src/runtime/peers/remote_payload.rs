@@ -4,6 +4,7 @@
 //! 2. A read that has begun outlasts the restart of a holder or a relay, because its client can no longer be told to
 //!    try again.
 //! 3. If a holder has only shards, the payload is read from those of all holders.
+//! 4. If a read has begun and no holder can continue it, the good parts of their suspect pieces are combined.
 
 use std::cell::Cell;
 use std::io;
@@ -20,7 +21,7 @@ use gossip_cdn_store::{ReceiveError, Store, Stripe, decode, groups};
 use tokio::time::Instant;
 
 use super::shard_reader::ShardReader;
-use super::{Answered, ONLY_SHARDS, Peers, fault_of, json, send};
+use super::{Answered, Combiner, ONLY_SHARDS, Peers, fault_of, json, send};
 
 /// How long a holder may take for one range.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,6 +50,11 @@ impl RemotePayload {
     pub fn new(peers: Peers, head: Envelope<()>, store: Store, holders: Vec<Member>, block: Block) -> Self {
         let shards = ShardReader::new(Rc::clone(&peers.nodes), head.clone(), store, block, holders.iter().map(Member::target).collect());
         Self { peers, head, holders, sender: Rc::default(), block, shards: Rc::new(shards) }
+    }
+
+    /// A reader that also uses the suspect pieces of this node and of the holders.
+    pub fn combiner(&self) -> Combiner {
+        Combiner::new(Rc::clone(&self.shards))
     }
 
     /// Reads a range of at most a mebibyte from the first holder that sends it.
@@ -95,7 +101,14 @@ impl RemotePayload {
                 }
             }
         }
-        Err(if self.sender.get().is_some() { ONCE_BEGUN } else { patience })
+        if self.sender.get().is_none() {
+            return Err(patience);
+        }
+        let is_any_busy = !patience.is_zero();
+        if is_any_busy {
+            return Err(ONCE_BEGUN);
+        }
+        Box::pin(self.combiner().read(groups.clone())).await.map_err(|_| ONCE_BEGUN)
     }
 
     async fn read_shards(&self, groups: &Range<u64>) -> Option<Bytes> {

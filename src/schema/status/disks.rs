@@ -38,12 +38,14 @@ pub struct DiskResponse {
 
 /// The state of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum DiskState {
     /// It takes new files.
     Online,
     /// Its files move to the node's other disks.
     Emptying,
+    /// It cannot be written. Its files count, are served, and can be moved to the other disks.
+    ReadOnly,
     /// It is missing, fails or hangs. Its files count as missing until it returns.
     Offline,
     /// The settings name it, but it has no marker of this network. Nothing is written to it.
@@ -59,13 +61,14 @@ impl DiskResponse {
 
 impl DiskState {
     /// All states.
-    pub const ALL: [Self; 4] = [Self::Online, Self::Emptying, Self::Offline, Self::Unmarked];
+    pub const ALL: [Self; 5] = [Self::Online, Self::Emptying, Self::ReadOnly, Self::Offline, Self::Unmarked];
 
     /// Its name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Online => "online",
             Self::Emptying => "emptying",
+            Self::ReadOnly => "read-only",
             Self::Offline => "offline",
             Self::Unmarked => "unmarked",
         }

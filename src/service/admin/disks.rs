@@ -55,6 +55,7 @@ fn describe(DiskReport { path, state, reason, usage, room, limit, is_inherited, 
     let state = match state {
         store::DiskState::Online => DiskState::Online,
         store::DiskState::Emptying => DiskState::Emptying,
+        store::DiskState::ReadOnly => DiskState::ReadOnly,
         store::DiskState::Offline => DiskState::Offline,
         store::DiskState::Unmarked => DiskState::Unmarked,
     };

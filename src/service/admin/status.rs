@@ -205,9 +205,10 @@ fn time(time: NetworkTime, wrong_clocks: &BTreeMap<NodeId, i64>) -> TimeStatus {
 
 fn damage(store: &Store) -> Damage {
     let counts = store.damage();
-    let missing = store.usage().damaged;
+    let usage = store.usage();
     Damage {
-        missing,
+        missing: usage.damaged,
+        suspect: usage.suspects,
         found: counts.payloads,
         replaced: counts.replaced,
         records: counts.records,

@@ -91,7 +91,7 @@ async fn replace(file: &Path, content: &str, replaced: Vec<KeyId>, driver: &Hand
 }
 
 fn read(file: &Path) -> io::Result<String> {
-    fs::read_to_string(file).or_else(|error| if file.exists() { Err(error) } else { Ok(String::new()) })
+    fs::read_to_string(file).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(String::new()) } else { Err(error) })
 }
 
 fn write(file: &Path, content: &str) -> io::Result<()> {

@@ -4,7 +4,7 @@
 //! blocks they keep. A file is as safe as its least safe block.
 //!
 //! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A payload that moves
-//!    between two nodes can escape one count.
+//!    between two nodes can escape one count. A suspect piece, such as one on an offline disk, is no denial.
 //! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes may be gone.
 //! 3. For the same reason, a node whose records may be outdated checks nothing.
 
@@ -14,6 +14,7 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use gossip_cdn_blocks::{Blocks, FileCopies};
 use gossip_cdn_protocol::io::Counting;
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey, first_key};
+use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::layout::code::allows_coding;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::MAX_COUNTED;
@@ -44,8 +45,10 @@ pub enum Safety {
     Copying,
     /// It has too few copies on the nodes that answer.
     UnderReplicated,
-    /// No node that answers has it, but another member may.
+    /// No node that answers has it, but another member or a failing disk may.
     Unavailable,
+    /// It has no intact copy. Its damaged pieces are kept, and their good parts are served.
+    Damaged,
     /// No member has it.
     Lost,
 }
@@ -137,14 +140,14 @@ impl FileChecker {
         Ok(CheckedPage { files, next: page.next })
     }
 
-    /// Whether that version is the winner of its blob, and no member has its bytes.
-    pub(crate) async fn is_lost(&self, blob: BlobId, version: VersionId, payload: Payload) -> Result<bool, Error> {
+    /// The state of a version. `None` if it has no copy and is not the winner any more, or if this node cannot know.
+    pub(crate) async fn safety(&self, blob: BlobId, version: VersionId, payload: Payload) -> Result<Option<Safety>, Error> {
         if self.why_outdated().await?.is_some() {
-            return Ok(false);
+            return Ok(None);
         }
         let judged =
             self.judge(vec![CheckedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable, converting_bytes: 0 }]).await?;
-        Ok(judged.iter().any(|file| file.safety == Safety::Lost))
+        Ok(judged.first().map(|file| file.safety))
     }
 
     async fn why_outdated(&self) -> Result<Option<String>, Error> {
@@ -176,13 +179,15 @@ impl FileChecker {
     async fn count(&self, files: &mut [CheckedFile]) -> Result<(), Error> {
         let counts = self.blocks.count(&Vec::from_iter(files.iter().map(|file| (file.blob, file.payload.extent()))), Counting::All).await?;
         let now = self.driver.now();
-        for (file, FileCopies { copies, is_gone, is_short, converting_bytes }) in files.iter_mut().zip(counts.files) {
+        for (file, FileCopies { copies, is_gone, suspect, is_short, converting_bytes }) in files.iter_mut().zip(counts.files) {
             let is_new = Duration::from_millis(now.0.abs_diff(file.version.stamp.wall().0)) < COPYING;
             file.copies = copies;
             file.converting_bytes = converting_bytes;
             file.safety = match (is_gone, counts.is_complete) {
                 (true, true) => Safety::Lost,
                 (true, false) => Safety::Unavailable,
+                (false, true) if suspect == Some(SuspectCause::Mismatch) => Safety::Damaged,
+                _ if suspect.is_some() => Safety::Unavailable,
                 _ if !is_short => Safety::Replicated,
                 (false, true) if is_new => Safety::Copying,
                 (false, _) => Safety::UnderReplicated,

@@ -19,6 +19,7 @@ use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Version, VersionId};
 use gossip_cdn_runtime::peers;
 use gossip_cdn_server::pool::Client;
 
+use super::Safety;
 use crate::auth::{Principal, Resource};
 use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::RequiredBucket;
@@ -50,9 +51,9 @@ impl Service {
         let found = self.find(blob, None)?;
         let (version, payload, lost) = (found.version, found.payload.clone(), found.record.clone());
         drop(found);
-        if !self.health.checker.is_lost(blob, version, payload.clone()).await? {
-            let why = "This file is not known to be lost: a node has its content, or may have it. Start the nodes that are down, or \
-                       run `gossip-cdn member forget ID` if they are gone for good.";
+        if self.health.checker.safety(blob, version, payload.clone()).await? != Some(Safety::Lost) {
+            let why = "This file is not known to be lost: a node has its content, a part of it, or may have it. Bring back the disks \
+                       that are offline and the nodes that are down, or run `gossip-cdn member forget ID` if they are gone for good.";
             return Err(Error::Conflict("not-lost", why.to_owned()));
         }
         let place = |payload: &Payload| payload.object().map(|object| (object.bucket.clone(), object.key.clone()));

@@ -120,9 +120,10 @@ impl MultipartUploads {
         let files = Vec::from_iter(parts.iter().map(|part| (upload.id.part(self.buckets.owner, part.number), part.extent.clone())));
         let counts = self.blobs.blocks.count(&files, Counting::UntilSecondCopy).await?;
         let counted = || parts.iter().zip(&counts.files);
-        if let Some((part, _)) = counted().find(|(_, file)| file.is_gone && counts.is_complete) {
+        // The client still has the bytes of its parts, so the object need not depend on a suspect piece.
+        if let Some((part, _)) = counted().find(|(_, file)| (file.is_gone || file.suspect.is_some()) && counts.is_complete) {
             self.check_open(upload)?;
-            return Err(Error::Part(format!("Part {} was lost. Upload it again.", part.number)));
+            return Err(Error::Part(format!("Part {} was lost, or cannot be read. Upload it again.", part.number)));
         }
         let short = counted().filter(|(_, file)| upload.id.is_ordered() && file.lacks_second_copy());
         let short = Extent::join(short.flat_map(|(part, _)| part.extent.segments())).map_err(gossip_cdn_blocks::Error::from)?;

@@ -15,8 +15,10 @@ use super::{missing, predecessor, present};
 use crate::view::View;
 use crate::{INLINE_MAX, Identity, Pin, Store, Usage, reading, tables};
 
-/// The tables that a dump leaves out: the small payloads, the locations of files, and the state of the remote tier.
-const OMITTED_TABLES: [u8; 8] = [
+/// The tables that a dump leaves out: the small payloads, the locations of files, the suspects, and the state of the
+/// remote tier.
+const OMITTED_TABLES: [u8; 9] = [
+    tables::SUSPECTS.number,
     tables::LOCATIONS.number,
     tables::INLINE.number,
     tables::SLICES.number,
@@ -89,7 +91,7 @@ fn is_claimed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool,
 
 impl Snapshot {
     /// The format of the dump. Raise it when a table that the dump includes changes its layout.
-    pub const FORMAT: u32 = 15;
+    pub const FORMAT: u32 = 16;
 
     /// The node whose store it shows.
     pub fn node(&self) -> NodeId {
@@ -114,7 +116,7 @@ impl Snapshot {
                 true => Ok(()),
                 false => write_row(sink, table, key, value),
             })?;
-            let usage = tables::to_json(&[], &Usage { remote: None, disks: Default::default(), ..self.usage.clone() })?;
+            let usage = tables::to_json(&[], &Usage { remote: None, suspects: 0, disks: Default::default(), ..self.usage.clone() })?;
             write_row(sink, tables::META.number, tables::USAGE.as_bytes(), &usage)?;
             if let Some(member) = predecessor(&self.view, &self.identity)? {
                 write_row(sink, tables::MEMBERS.number, member.id.0.as_bytes(), &tables::to_json(&[], &member)?)?;

@@ -30,6 +30,11 @@ impl Degraded {
     }
 }
 
+/// Whether an error comes from the operating system, and not from a check of the bytes.
+pub(super) fn is_disk_error(error: &Error) -> bool {
+    matches!(error, Error::Io(error) if error.raw_os_error().is_some())
+}
+
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -45,6 +50,8 @@ pub(crate) struct Health {
     corrected_bits: AtomicU64,
     /// Whether a block of the database has failed its checksum since the last triage.
     has_mismatch: AtomicBool,
+    /// Whether the operating system has failed an operation on the database since the start.
+    has_disk_error: AtomicBool,
 }
 
 impl Observer for Health {
@@ -62,6 +69,17 @@ impl Observer for Health {
 }
 
 impl Health {
+    /// Reports that an operation on the file of the database has failed.
+    pub(super) fn on_io_error(&self, error: &io::Error) {
+        self.has_disk_error.fetch_or(error.raw_os_error().is_some(), Ordering::Relaxed);
+        self.degrade(Degraded::of_io(error));
+    }
+
+    /// Whether the disk may have caused that error. redb can report a page that it could not read as corrupt.
+    pub(crate) fn blames_disk_for(&self, error: &Error) -> bool {
+        is_disk_error(error) || self.has_disk_error.load(Ordering::Relaxed)
+    }
+
     /// Reports an error.
     pub(crate) fn degrade(&self, degraded: Degraded) {
         self.degraded.send_if_modified(|known| {

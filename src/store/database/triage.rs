@@ -21,6 +21,7 @@ use redb::{Builder, Error, ReadableDatabase as _, StorageBackend as _};
 
 use super::Database;
 use super::checked::{BLOCK, Checked, Observer, sums_path};
+use super::health::is_disk_error;
 use super::overlay::Overlay;
 use crate::tables::{self, rows};
 use crate::unless_damaged;
@@ -84,7 +85,11 @@ impl Database {
     pub(crate) fn triage(&self, path: &Path, hasher: &ItemHasher) -> Result<(), Error> {
         // This creates the file of checksums if there is none.
         let file = self.open_files(path)?;
-        if unless_damaged(|| is_tree_intact(path)).unwrap_or(false) {
+        let is_intact = match unless_damaged(|| is_tree_intact(path)) {
+            Err(error) if is_disk_error(&error) => return Err(error),
+            verdict => verdict.unwrap_or(false),
+        };
+        if is_intact {
             (0..file.len()? / BLOCK as u64).try_for_each(|block| file.accept(block))?;
         } else {
             let damaged = unless_damaged(|| check_tables(path, hasher))?;

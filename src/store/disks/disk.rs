@@ -58,6 +58,10 @@ pub(super) struct Queues {
 pub(super) struct Condition {
     /// Why it is offline.
     pub(super) trouble: Option<String>,
+    /// Why it is read-only.
+    pub(super) write_error: Option<String>,
+    /// Whether the leftovers of earlier runs were removed since it came online.
+    pub(super) is_prepared: bool,
     /// How often it has gone offline. Work that was queued before is not begun afterwards.
     outages: u64,
     /// Whether some work has failed since the last probe.
@@ -125,10 +129,28 @@ impl Disk {
         !self.is_further() || self.condition.lock().trouble.is_none()
     }
 
-    /// Whether it is online, and not being emptied.
+    /// Whether it is online, can be written, and is not being emptied.
     pub(crate) fn takes_files(&self) -> bool {
         let condition = self.condition.lock();
-        condition.trouble.is_none() && condition.limit != Some(0)
+        condition.trouble.is_none() && condition.write_error.is_none() && condition.limit != Some(0)
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.condition.lock().write_error.is_some()
+    }
+
+    /// Whether the operator wants its files moved to the other disks.
+    pub(super) fn is_emptying(&self) -> bool {
+        self.condition.lock().limit == Some(0)
+    }
+
+    pub(crate) fn is_taken_over(&self) -> bool {
+        self.condition.lock().is_taken_over
+    }
+
+    /// Makes the next probe test the device itself.
+    pub(crate) fn on_read_error(&self) {
+        self.condition.lock().is_doubted = true;
     }
 
     pub(crate) fn is_inherited(&self) -> bool {
@@ -209,11 +231,11 @@ impl Disk {
         condition.trouble.as_ref().map_or(Ok(condition.outages), |trouble| Err(self.unavailable(trouble)))
     }
 
-    fn unavailable(&self, why: impl std::fmt::Display) -> io::Error {
+    pub(super) fn unavailable(&self, why: impl std::fmt::Display) -> io::Error {
         io::Error::new(io::ErrorKind::ResourceBusy, format!("cannot use the disk {}: {why}", self.path.display()))
     }
 
-    fn doubt(&self, error: &io::Error) {
+    pub(super) fn doubt(&self, error: &io::Error) {
         self.condition.lock().is_doubted |= error.kind() != io::ErrorKind::NotFound;
     }
 
@@ -227,6 +249,7 @@ impl Disk {
     pub(super) fn go_offline(&self, why: String) -> bool {
         let mut condition = self.condition.lock();
         let was_online = condition.trouble.replace(why).is_none();
+        condition.is_prepared = false;
         condition.outages += u64::from(was_online);
         // An open file would keep the operator from unmounting it.
         if let Some((queues, lock)) = self.queues.as_ref().zip(condition.lock.take()) {
@@ -276,6 +299,7 @@ impl Disk {
         let (state, reason) = match (&condition.trouble, condition.limit) {
             (Some(trouble), _) => (DiskState::Offline, Some(trouble.clone())),
             (None, Some(0)) => (DiskState::Emptying, stuck),
+            (None, _) if condition.write_error.is_some() => (DiskState::ReadOnly, condition.write_error.clone()),
             (None, _) => (DiskState::Online, None),
         };
         let Condition { limit, is_inherited, is_on_root, .. } = *condition;

@@ -85,6 +85,14 @@ impl DiskFile {
         self.run(|disk, file| disk.faults.inject(file, Operation::Sync).and_then(|()| file.sync_data()))
     }
 
+    /// Makes the next reads come from the disk itself.
+    pub(crate) fn drop_page_cache(&self) -> io::Result<()> {
+        self.run(|_, file| {
+            crate::database::drop_page_cache(file);
+            Ok(())
+        })
+    }
+
     pub(crate) fn length(&self) -> io::Result<u64> {
         self.run(|_, file| Ok(file.metadata()?.len()))
     }
@@ -108,6 +116,7 @@ impl DiskFile {
 
 impl ReadAt for DiskFile {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.disk().faults.inject(self.file(), Operation::Read)?;
         if self.disk().is_at_hand() {
             return FileExt::read_at(self.file(), buffer, position);
         }

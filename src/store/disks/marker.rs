@@ -23,7 +23,7 @@ use crate::checked_json;
 use crate::folder::sync_dir;
 
 const PREFIX: &str = "gossip-cdn-";
-const MARKER: &str = "disk.json";
+pub(super) const MARKER: &str = "disk.json";
 
 /// Whom a disk belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

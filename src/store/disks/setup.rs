@@ -4,7 +4,7 @@
 //! 2. The data folder remembers the disks. One that the settings no longer name stays in use until it is removed, so a
 //!    mistake in the settings loses no files.
 //! 3. A disk is known by its marker, so it may be mounted at another path after a restart.
-//! 4. A disk is removed only when it is online, and has no payload file left.
+//! 4. A disk is removed only when it is online, and has no payload file left that the node needs.
 //! 5. Only a new node inherits the disks of another one by itself.
 //!
 //! Whatever else could lose files needs `force`: replacing or forgetting a disk that is offline, and taking over the
@@ -15,13 +15,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::model::layout::SuspectCause;
 use serde::{Deserialize, Serialize};
 
 use super::DiskId;
 use super::disk::Disk;
 use super::marker::{self, Marked};
+use super::removal::remove_emptied;
 use super::threads::unless_hanging;
-use crate::{Shared, Store, checked_json};
+use crate::{Shared, Store, checked_json, reading};
 
 /// The file in the data folder that lists the disks.
 const LIST: &str = "disks.json";
@@ -43,13 +46,19 @@ pub struct DiskSetting {
 pub struct DiskError {
     path: PathBuf,
     why: String,
+    may_pass: bool,
 }
 
 type List = BTreeMap<DiskId, DiskSetting>;
 
 impl DiskError {
     pub(super) fn new(path: &Path, why: impl ToString) -> Self {
-        Self { path: path.to_owned(), why: why.to_string() }
+        Self { path: path.to_owned(), why: why.to_string(), may_pass: false }
+    }
+
+    /// Whether a disk has failed a read, so that the same call may succeed later.
+    pub fn may_pass(&self) -> bool {
+        self.may_pass
     }
 }
 
@@ -154,9 +163,9 @@ impl Store {
         list.remove(&disk.id);
         shared.write_list(&list)?;
         shared.disks.further.write().retain(|known| known.id != disk.id);
-        if disk.go_offline("it was removed".to_owned()) && !disk.is_inherited() && !force {
+        if disk.go_offline("it was removed".to_owned()) && !disk.is_inherited() && !disk.is_read_only() && !force {
             let root = disk.root.clone();
-            if let Err(error) = unless_hanging(move || fs::remove_dir_all(root)) {
+            if let Err(error) = unless_hanging(move || remove_emptied(&root)) {
                 tracing::warn!(folder = %disk.root.display(), "cannot delete the empty folder of a removed disk: {error}");
             }
         }
@@ -176,7 +185,7 @@ impl Shared {
                 false => Err(refusal("it is offline, so its files cannot be moved. Bring it back, or give them up with --force")),
             };
         require_mounted()?;
-        if disk.takes_files() {
+        if !disk.is_emptying() {
             let others = self.writable_disks().into_iter().filter(|(other, ..)| other.id != disk.id);
             if others.map(|(_, usage, room)| room + usage.cached_bytes).sum::<u64>() < self.usage_of(disk).bytes {
                 return Err(refusal("no other disk has room for its files; add a disk first, which may be the data folder"));
@@ -189,17 +198,42 @@ impl Shared {
         }
         if disk.is_inherited() {
             let chores = disk.chores.lock();
-            return Ok(chores.is_checked && !chores.needs_check);
-        }
-        // The database does not list the files of a disk that has just returned.
-        for byte in 0..=u8::MAX {
-            if !disk.shelf(byte).map_err(|error| refusal(&error.to_string()))?.files.is_empty() {
-                disk.chores.lock().needs_check = true;
+            if !chores.is_checked || chores.needs_check {
                 return Ok(false);
+            }
+        }
+        // The usage counts neither suspects nor the files of a disk that has just returned.
+        for byte in 0..=u8::MAX {
+            for hash in disk.shelf(byte).map_err(|error| refusal(&error.to_string()))?.files {
+                if self.waits_for_file(disk, hash).map_err(|why| refusal(&why))? {
+                    disk.chores.lock().needs_check = true;
+                    return Ok(false);
+                }
             }
         }
         // An unmounted disk has empty shelves too.
         require_mounted().map(|()| true)
+    }
+
+    /// Whether a file on a disk that is being emptied has yet to be moved or deleted. Fails if it cannot be moved.
+    fn waits_for_file(&self, disk: &Disk, hash: ContentHash) -> Result<bool, String> {
+        let found = reading(|| {
+            let view = self.view()?;
+            Ok((view.suspect(hash)?, view.file(hash)?, view.lacks(hash)?))
+        });
+        let (suspect, listed, is_lacking) = found.map_err(|error| error.to_string())?;
+        let cause = suspect.filter(|suspect| suspect.location.disk == disk.id).map(|suspect| suspect.cause);
+        if cause.is_some_and(|cause| cause != SuspectCause::Offline) {
+            return Err(
+                "it has damaged or unreadable files, which the node keeps trying to repair. Try again later, or give them up with --force"
+                    .to_owned(),
+            );
+        }
+        let is_listed_here = cause.is_some() || listed.is_some_and(|(_, location)| location.disk == disk.id);
+        if disk.is_inherited() {
+            return Ok(is_listed_here);
+        }
+        Ok(is_listed_here || is_lacking || !disk.is_read_only())
     }
 
     /// Writes a new marker.
@@ -249,6 +283,9 @@ impl Shared {
     fn read_list(&self) -> Result<List, DiskError> {
         match fs::read(self.folder.dir.join(LIST)).and_then(|json| checked_json::from_slice(&json)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(List::new()),
+            Err(error) if error.raw_os_error().is_some() => {
+                Err(DiskError { may_pass: true, ..DiskError::new(&self.folder.dir, format!("cannot read {LIST}: {error}")) })
+            }
             list => list.map_err(|error| {
                 DiskError::new(&self.folder.dir, format!("cannot read {LIST}: {error}; remove that file, and name all disks with --disk"))
             }),

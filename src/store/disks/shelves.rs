@@ -23,9 +23,6 @@ use super::disk::Disk;
 use super::file::{DiskFile, TempFile};
 use crate::folder::sync_dir;
 
-/// Most deletions that wait for a further disk. The files of others become strays.
-const MAX_DELETIONS: usize = 1 << 16;
-
 /// What one subfolder of `payloads/` contains.
 #[derive(Default)]
 pub(crate) struct Shelf {
@@ -99,13 +96,25 @@ impl Disk {
         })
     }
 
-    /// Opens a file of this disk for reading; `None` if there is none.
+    /// Opens a file of this disk for reading; `None` if the disk is there, and has no such file.
     pub(crate) fn open(self: &Arc<Self>, path: PathBuf) -> io::Result<Option<DiskFile>> {
         let disk = Arc::clone(self);
-        match self.run(move || Ok(DiskFile::new(&disk, File::open(path)?))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            opened => opened.map(Some),
-        }
+        self.run(move || match File::open(path) {
+            Ok(file) => Ok(Some(DiskFile::new(&disk, file))),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Err(_) if disk.root.try_exists()? => Ok(None),
+            Err(_) => Err(disk.unavailable("it is not mounted")),
+        })
+    }
+
+    /// Opens the file of a suspect for reading and writing, and gives it the length that it should have.
+    pub(crate) fn open_for_repair(self: &Arc<Self>, hash: ContentHash, size: u64) -> io::Result<DiskFile> {
+        let disk = Arc::clone(self);
+        self.run(move || {
+            let file = OpenOptions::new().read(true).write(true).open(disk.payload(hash))?;
+            file.set_len(size)?;
+            Ok(DiskFile::new(&disk, file))
+        })
     }
 
     /// Waits for the deletions that were queued so far.
@@ -151,47 +160,10 @@ impl Disk {
         self.run(move || sync_dir(&dir))
     }
 
-    /// Removes a large payload of so many bytes, without waiting for a further disk. Open readers can read on.
-    pub(crate) fn remove(self: &Arc<Self>, hash: ContentHash, size: u64) {
-        if self.queues.as_ref().is_some_and(|queues| queues.names.backlog() >= MAX_DELETIONS) {
-            self.chores.lock().needs_check = true;
-            return;
-        }
-        let disk = Arc::clone(self);
-        self.condition.lock().freeing += size;
-        self.run_later(move || {
-            if let Err(error) = remove(&disk.payload(hash)).and_then(|()| remove(&disk.outboard(hash))).and_then(|()| disk.measure()) {
-                tracing::warn!(%hash, %error, "cannot remove a payload file; it will be removed at the next start");
-            }
-            let mut condition = disk.condition.lock();
-            condition.freeing = condition.freeing.saturating_sub(size);
-        });
-    }
-
     /// New files in `partial/` for a payload and its tree. They outlive a crash and a drop, until they are discarded.
     pub(crate) fn partial(self: &Arc<Self>, hash: ContentHash, size: u64) -> io::Result<(TempFile, TempFile)> {
-        self.free_partial(hash, size).open()
-    }
-
-    fn free_partial(self: &Arc<Self>, hash: ContentHash, size: u64) -> Partial {
-        Partial { disk: Arc::clone(self), size, path: self.root.join("partial").join(format!("{hash}.{size}.{}", self.next_number())) }
-    }
-
-    /// Turns a damaged payload into an unfinished one, so that its good parts need not be fetched again. Does not wait
-    /// for a further disk. Open readers can read on.
-    pub(crate) fn set_aside(self: &Arc<Self>, hash: ContentHash, size: u64) -> Partial {
-        let partial = self.free_partial(hash, size);
-        let (from, to) = (self.payload(hash), partial.path.clone());
-        self.run_later(move || {
-            let tree = match fs::rename(outboard_of(&from), outboard_of(&to)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => File::create(outboard_of(&to)).map(drop),
-                renamed => renamed,
-            };
-            if let Err(error) = tree.and_then(|()| fs::rename(from, to)) {
-                tracing::warn!(%hash, %error, "cannot remove a corrupt payload file");
-            }
-        });
-        partial
+        let path = self.root.join("partial").join(format!("{hash}.{size}.{}", self.next_number()));
+        Partial { disk: Arc::clone(self), size, path }.open()
     }
 
     /// Finds the unfinished payloads of earlier runs, one for each hash, and removes everything else in `partial/`.

@@ -446,3 +446,49 @@ async fn a_shard_counts_again_when_its_disk_returns_and_when_a_new_database_take
     machine.store().add_disk(&setting(&machine.mounts, 0, 64 * MIB), true).unwrap();
     eventually("it is found by its label", || coded.is_at(&machine.fixture)).await;
 }
+
+#[tokio::test]
+async fn a_disk_that_fails_reads_is_offline_until_it_reads_again_and_loses_nothing() {
+    let machine = Machine::new(&[9]);
+    let all = machine.put_many(3, LARGE).await;
+    let faults = machine.store().shared.disks.further()[0].faults.clone();
+    faults.plan(|plan| plan.unreadable = true);
+    assert!(!machine.has(&all[0]));
+    eventually("it is offline", || machine.states() == [DiskState::Offline] && machine.store().usage().suspects == 3).await;
+    faults.plan(|plan| plan.unreadable = false);
+    eventually("the files that nobody has read count again", || machine.store().usage().suspects == 1).await;
+    machine.store().suspects_after(None, 9).unwrap()[0].check().await.unwrap();
+    assert!(all.iter().all(|bytes| machine.has(bytes)));
+}
+
+#[tokio::test]
+async fn a_disk_that_cannot_be_written_serves_its_files_and_can_be_emptied() {
+    let machine = Machine::new(&[9, 9]);
+    let mut all = machine.put_many(4, LARGE).await;
+    let disk = machine.store().shared.disks.further().into_iter().find(|disk| disk.path == machine.path(0)).unwrap();
+    disk.faults.plan(|plan| plan.failing = Some((0, u64::MAX)));
+    for seed in [4, 5] {
+        all.push(machine.put(seed, LARGE).await);
+    }
+    eventually("it is read-only", || machine.states() == [DiskState::ReadOnly, DiskState::Online]).await;
+    assert!(machine.listed() == [2, 4] && all.iter().all(|bytes| machine.has(bytes)));
+    eventually("it is removed", || {
+        machine.store().remove_disk(&machine.path(0), false).unwrap();
+        machine.listed() == [6]
+    })
+    .await;
+    assert!(all.iter().all(|bytes| machine.has(bytes)));
+}
+
+#[tokio::test]
+async fn a_disk_with_a_suspect_is_not_removed() {
+    let machine = Machine::new(&[9]);
+    let bytes = machine.put(0, LARGE).await;
+    crate::fixture::flip(&machine.root(0).join("payloads").join(shelf_and_name(&bytes)), 5);
+    machine.add(1, 9 * MIB).unwrap();
+    eventually("the removal is refused", || {
+        machine.store().remove_disk(&machine.path(0), false).is_err_and(|error| error.to_string().contains("damaged"))
+    })
+    .await;
+    assert_eq!((machine.states().len(), machine.found()), (2, 1));
+}

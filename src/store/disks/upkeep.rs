@@ -1,6 +1,6 @@
 //! The background work on the disks. Each disk takes its own turns, so a slow one delays no other.
 //!
-//! 1. The payloads on a disk that is offline or unknown become missing.
+//! 1. The payloads on a disk that is offline or unknown no longer count as here.
 //! 2. A disk is compared with the database ([`presence`]) when it comes online, when its folder of payloads has
 //!    changed, and when a reader has missed a file.
 //! 3. A **stray** is a file that the database does not list on its disk, and that no record waits for. Strays are
@@ -88,6 +88,9 @@ impl Store {
 
 /// `byte` names the shelf from which a sample is taken.
 fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) {
+    if !disk.is_further() {
+        shared.probe_data_folder();
+    }
     let is_due = disk.chores.lock().retry_at.is_none_or(|at| at <= Instant::now());
     let result = give_up_absent(shared, disk).and_then(|()| match is_due && disk.is_online() {
         true => tend(shared, disk, byte).map(|()| disk.chores.lock().stuck = None),
@@ -132,7 +135,7 @@ fn tend(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) -> Result<(), StoreErr
     (chores.fingerprint, chores.is_checked) = (fingerprint, true);
     drop(chores);
     delete_strays(shared, disk)?;
-    let is_emptied = if disk.is_further() { !disk.takes_files() } else { shared.disks.has_further() };
+    let is_emptied = if disk.is_further() { disk.is_emptying() } else { shared.disks.has_further() };
     if is_emptied && std::mem::take(&mut disk.chores.lock().has_files) {
         empty(shared, disk).inspect_err(|_| disk.chores.lock().has_files = true)?;
     }
@@ -166,7 +169,7 @@ fn empty(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut result = Ok(());
     for byte in 0..=u8::MAX {
         for hash in disk.shelf(byte).map_err(failed)?.files {
-            if shared.queue.is_closed() || disk.is_further() && disk.takes_files() {
+            if shared.queue.is_closed() || disk.is_further() && !disk.is_emptying() {
                 disk.chores.lock().has_files = true;
                 return Ok(());
             }

@@ -67,7 +67,7 @@ mod planned {
         pub(crate) fn inject(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
             let mut plan = self.plan.lock();
             if let Operation::Read = operation {
-                return if plan.unreadable { Err(fault()) } else { Ok(()) };
+                return if plan.unreadable { Err(rustix::io::Errno::IO.into()) } else { Ok(()) };
             }
             plan.count += 1;
             let fails = plan.failing.is_some_and(|(first, many)| (first..first.saturating_add(many)).contains(&plan.count));
@@ -293,7 +293,7 @@ mod tests {
         tried.store.reopen().await.unwrap();
         tried.faults.plan(|plan| plan.unreadable = true);
         let hidden = tried.store.list(&crate::ListQuery::default()).is_err() || tried.store.reopen().await.is_err();
-        assert!(hidden && tried.store.degraded().is_some_and(|degraded| degraded.why.contains("as planned")));
+        assert!(hidden && tried.store.degraded().is_some_and(|degraded| degraded.why.contains("os error 5")));
         tried.faults.plan(|plan| plan.unreadable = false);
         tried.store.reopen().await.unwrap();
         tried.check(&tried.store);

@@ -7,7 +7,7 @@
 //! 1. Nothing that was set aside is deleted. An operator removes the folder.
 //! 2. The new store imports the records and small payloads whose checksums hold, but no votes, members or keys. It
 //!    imports nothing unless the old one shows that it was in the same network.
-//! 3. It takes a large payload out of that folder as soon as it needs it, if the bytes match the hash. It takes the
+//! 3. It takes a large payload out of that folder as soon as it needs it; a damaged one as a suspect. It takes the
 //!    shards after the import, and again when it has all records.
 //! 4. After a crash, the move and the import go on at the next start.
 
@@ -58,8 +58,10 @@ pub fn begin(dir: &Path, now: WallTime) -> io::Result<PathBuf> {
 /// Ends a move that a crash has interrupted, if there is one.
 pub fn resume(dir: &Path) -> io::Result<()> {
     for folder in folders(dir).into_iter().filter(|folder| folder.extension().is_some_and(|suffix| suffix == MOVING)) {
-        for name in MOVED.into_iter().filter(|name| dir.join(name).exists()) {
-            fs::rename(dir.join(name), folder.join(name))?;
+        for name in MOVED {
+            if dir.join(name).try_exists()? {
+                fs::rename(dir.join(name), folder.join(name))?;
+            }
         }
         File::create(folder.join(UNREAD))?;
         File::open(&folder)?.sync_all()?;
@@ -191,10 +193,16 @@ impl Store {
         let _turn = ADOPTING.lock();
         let path = self.shared.folder.disk.payload(hash);
         let within = path.strip_prefix(&self.shared.folder.dir).unwrap_or(&path);
-        for found in folders.iter().map(|folder| folder.join(within)).filter(|found| found.exists() && !path.exists()) {
-            if let Err(error) = fs::rename(&found, &path).and_then(|()| presence::restore(&self.shared, &self.shared.folder.disk, hash)) {
+        for found in
+            folders.iter().map(|folder| folder.join(within)).filter(|found| found.exists() && matches!(path.try_exists(), Ok(false)))
+        {
+            let disk = &self.shared.folder.disk;
+            let taken = fs::rename(&found, &path).and_then(|()| {
+                presence::restore(&self.shared, disk, hash).or_else(|error| presence::keep_as_suspect(&self.shared, disk, hash, error))
+            });
+            if let Err(error) = taken {
                 tracing::warn!(%hash, %error, "cannot use a file that was set aside");
-                fs::rename(&path, found.with_extension("damaged")).ok();
+                disk.chores.lock().needs_check = true;
             }
         }
         self.shared.holds(hash) == Ok(true)

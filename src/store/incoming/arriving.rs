@@ -93,9 +93,9 @@ impl Arriving {
         }
     }
 
-    /// Whether its transfers have left a further disk, so that another transfer may bring the payload.
-    pub fn has_left_its_disk(&self) -> bool {
-        self.arrival.data.disk().is_further() && self.arrival.state().over
+    /// Whether no transfer will write to its file any more.
+    pub fn is_over(&self) -> bool {
+        self.arrival.state().over
     }
 
     /// The holder that is sending the payload. `None` until that is known.

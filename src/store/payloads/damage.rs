@@ -1,7 +1,7 @@
-//! Quarantines payload copies that were reported as corrupt (bit rot), until the next commit removes them.
+//! Holds the reports of copies that failed a read or a check, until the next commit makes them [suspects](crate::suspects).
 //!
 //! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as missing.
-//! 2. Before the store's writer removes the copy, it checks that the reported copy is still the stored copy
+//! 2. Before the store's writer acts on a report, it checks that the reported copy is still the stored copy
 //!    ([`Evidence`]). A good copy may have replaced the corrupt copy in the meantime.
 //!
 //! The number of reports is bounded by the number of running reads, plus one batch of [`super::presence`].
@@ -10,10 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::model::layout::SuspectCause;
 use parking_lot::Mutex;
 
 use crate::disks::Location;
 use crate::remote::ObjectName;
+use crate::suspects::SuspectRow;
 
 /// What was found to be damaged.
 #[derive(Debug, Clone)]
@@ -21,11 +23,25 @@ pub(crate) enum Evidence {
     /// The bytes inside the database.
     Inline,
     /// This file, or the tree beside it.
-    File(Location),
-    /// This file is gone, or its disk is offline.
+    File(Location, SuspectCause),
+    /// This file is gone from a disk that works, or the operator has given up its disk.
     NoFile(Location),
     /// This object of the remote tier, or its tree.
     Object(ObjectName),
+    /// This file of a missing payload, which the database does not list.
+    Unlisted(SuspectRow),
+}
+
+impl Evidence {
+    /// Why the copy is suspect; `None` if nothing is left of it.
+    pub(crate) fn cause(&self) -> Option<SuspectCause> {
+        match self {
+            Self::Inline | Self::Object(_) => Some(SuspectCause::Mismatch),
+            Self::File(_, cause) => Some(*cause),
+            Self::Unlisted(suspect) => Some(suspect.cause),
+            Self::NoFile(_) => None,
+        }
+    }
 }
 
 /// Counts of the damage found and repaired since the start.
@@ -66,6 +82,16 @@ impl Damages {
     /// Whether the copy of that payload was found damaged and still has its rows.
     pub(crate) fn is_noted(&self, hash: ContentHash) -> bool {
         self.any.load(Ordering::Acquire) && self.noted.lock().contains_key(&hash)
+    }
+
+    /// Whether any damage is noted.
+    pub(crate) fn has_notes(&self) -> bool {
+        self.any.load(Ordering::Acquire)
+    }
+
+    /// Why the copy of that payload is about to become a suspect.
+    pub(crate) fn cause(&self, hash: ContentHash) -> Option<SuspectCause> {
+        self.noted.lock().get(&hash)?.cause()
     }
 
     /// What is noted. It stays until it is [cleared](Self::clear).

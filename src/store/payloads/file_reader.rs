@@ -3,8 +3,7 @@
 //! 1. The unit of verification is a group of 16 KiB. A group is compared with its BLAKE3 hash when it is first read,
 //!    and afterwards with a cheaper checksum ([`super::checksums`]).
 //! 2. The bytes that are returned are those that were verified, not a second reading of them.
-//! 3. Only the hash can condemn a copy. The copy then counts as missing ([`super::damage`]). So does one on a disk that
-//!    has gone offline.
+//! 3. A copy that fails a read or its hash becomes a [suspect](crate::suspects), which this reader no longer opens.
 //! 4. A file on a further disk is opened by the first read, because only reads may block.
 
 use std::fs::File;
@@ -30,8 +29,8 @@ use crate::remote::object::RemoteObject;
 /// Why bytes cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The bytes are not those of the payload. It has to come from another node.
-    #[error("this node's copy of the payload is corrupt")]
+    /// The bytes are not those of the payload, or the disk cannot read them. It has to come from another node.
+    #[error("this node's copy of the payload is corrupt or unreadable")]
     Damaged,
     /// The operating system refuses the read.
     #[error("cannot read the payload: {0}")]

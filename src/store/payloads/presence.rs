@@ -10,21 +10,26 @@
 //!    nothing is lost if the folder was only moved away for a while.
 //! 4. A tree that is gone is computed again from its file.
 //! 5. A further disk has too many files to read them all when it returns. There a file of the right length counts again
-//!    at once, and is verified when it is read, like any other.
+//!    at once, and is verified when it is read, like any other. That does not hold for a file that has failed a read or
+//!    a check before.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
+use bao_tree::io::sync::ReadAt as _;
+use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 use tokio::runtime::Handle;
 
 use super::damage::{Evidence, Noted};
+use super::medium::cause_of;
 use super::pins::Pin;
-use super::tree::{TREELESS_MAX, TreeFile};
+use super::tree::{self, TREELESS_MAX};
 use crate::disks::disk::Disk;
 use crate::disks::{DiskId, Location, upkeep};
+use crate::suspects::SuspectRow;
 use crate::view::View;
 use crate::writer::queue::{PayloadRow, Request};
 use crate::{INLINE_MAX, Shared, reading, shards, tables};
@@ -65,10 +70,19 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
         } else if let Some(location) = Some(view.location(hash)?).filter(|location| location.disk == disk.id)
             && is_local(&view, hash)?
         {
-            found.gone.push((hash, Evidence::NoFile(location)));
+            // A listing may lack a file because the disk is unmounted, or has failed to read a part of the folder.
+            match disk.open(disk.payload(hash)) {
+                Ok(Some(_)) => {}
+                Ok(None) => found.gone.push((hash, Evidence::NoFile(location))),
+                Err(error) => found.gone.push((hash, Evidence::File(location, cause_of(&error).ok_or(error)?))),
+            }
         }
     }
     for &hash in shelf.files.union(&shelf.trees) {
+        if view.suspect(hash)?.is_some_and(|suspect| suspect.location.disk == disk.id && suspect.cause != SuspectCause::Offline) {
+            // It has its own schedule of checks.
+            continue;
+        }
         let is_wanted = shelf.files.contains(&hash) && view.lacks(hash)?;
         if is_wanted { found.incomplete.push(hash) } else { found.strays.push(hash) }
     }
@@ -93,27 +107,49 @@ pub(crate) fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
 }
 
 /// Makes a file that the disk has the node's copy of its payload, if it is that payload. Writes its tree if necessary.
-/// Returns `None` if there is no such file. The caller queues the row. Blocks.
+/// Returns `None` if there is no such file, and fails with [`io::ErrorKind::InvalidData`] if it has other bytes. The
+/// caller queues the row. Blocks.
 pub(crate) fn recognise(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<Option<PayloadRow>> {
     let _pin = Pin::new(shared, hash);
     shared.pins.wait_until_spared(hash);
     disk.await_deletions()?;
     let Some(file) = disk.open(disk.payload(hash))? else { return Ok(None) };
     let size = file.length()?;
-    let (needs_tree, wrong) = (size > TREELESS_MAX as u64, || io::Error::other("its bytes do not match its name"));
+    let needs_tree = size > TREELESS_MAX as u64;
+    let wrong = || io::Error::new(io::ErrorKind::InvalidData, "its bytes do not match its name");
     if size <= INLINE_MAX as u64 {
         return Err(wrong());
     }
-    let stated = reading(|| Ok(shared.view()?.get(tables::MISSING, &hash.0)?.map(|row| row.value().0))).map_err(io::Error::other)?;
-    if !(disk.is_further() && stated == Some(size) && (!needs_tree || disk.open(disk.outboard(hash))?.is_some())) {
-        let unless_stopping = |_, _: &[u8]| if shared.queue.is_closed() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) };
-        let (found, outboard) = TreeFile::of(&file, size, disk.temporary()?, unless_stopping)?;
+    let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
+    let trusted_size = match suspect {
+        Some(suspect) => (suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id).then_some(suspect.size),
+        None => reading(|| Ok(shared.view()?.get(tables::MISSING, &hash.0)?.map(|row| row.value().0))).map_err(io::Error::other)?,
+    };
+    let is_trusted = disk.is_further() && trusted_size == Some(size) && (!needs_tree || disk.open(disk.outboard(hash))?.is_some());
+    if !is_trusted {
+        // The page cache may still hold what a faulty controller once returned.
+        file.drop_page_cache()?;
+        let (found, outboard) = tree::compute(&file, size)?;
         if found != hash {
             return Err(wrong());
         }
-        disk.adopt(hash, &file, Some(&outboard).filter(|_| needs_tree))?;
+        if needs_tree && !has_tree(disk, hash, &outboard) {
+            let tree = disk.temporary()?;
+            tree.file.write(0, &outboard)?;
+            disk.adopt(hash, &file, Some(&tree))?;
+        } else if !disk.is_read_only() {
+            disk.adopt(hash, &file, None)?;
+        }
     }
-    Ok(Some(PayloadRow::of_file(shared, hash, size, shared.disks.locate(disk))))
+    let is_cache = suspect.is_some_and(|suspect| suspect.is_cache);
+    Ok(Some(PayloadRow { is_cache, ..PayloadRow::of_file(shared, hash, size, shared.disks.locate(disk)) }))
+}
+
+/// Whether the disk has exactly this tree for a payload, and can read it.
+fn has_tree(disk: &Arc<Disk>, hash: ContentHash, outboard: &[u8]) -> bool {
+    let Ok(Some(file)) = disk.open(disk.outboard(hash)) else { return false };
+    let mut stored = vec![0; outboard.len()];
+    file.read_exact_at(0, &mut stored).is_ok() && stored == outboard
 }
 
 /// Makes a file the node's copy as in [`recognise`], and waits for the commit.
@@ -122,16 +158,23 @@ pub(crate) fn restore(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash)
     Handle::current().block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply)))).map_err(io::Error::other)
 }
 
-/// Checks all shelves of a disk of a running store. Blocks.
+/// Checks all shelves of a disk of a running store. After an error, the check must be repeated. Blocks.
 pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut incomplete = Vec::new();
+    let mut result = Ok(());
     for byte in 0..=u8::MAX {
-        let differences = reading(|| compare(shared, disk, byte))?;
+        let mut differences = reading(|| compare(shared, disk, byte))?;
         differences.gone.chunks(AT_ONCE).try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
         incomplete.extend(differences.incomplete);
         if disk.was_inherited() {
-            // An error only means that a file is not taken for a shard.
-            incomplete.extend(differences.strays.iter().filter(|hash| list_as_shard(shared, disk, **hash).unwrap_or(false)));
+            for hash in std::mem::take(&mut differences.strays) {
+                match list_as_shard(shared, disk, hash) {
+                    Ok(true) => incomplete.push(hash),
+                    Ok(false) => differences.strays.push(hash),
+                    // It may be a shard, so it stays until a later check can read its label.
+                    Err(error) => result = Err(error),
+                }
+            }
         }
         // Otherwise the start has removed them, and a file that an operator copies here may wait for its record.
         if shared.disks.has_further() && !disk.is_inherited() {
@@ -143,17 +186,30 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
         match recognise(shared, disk, hash) {
             Ok(None) => {}
             Ok(Some(row)) => Handle::current().block_on(shared.queue.send(Request::Payload(row, None)))?,
-            Err(error) => tracing::warn!(%hash, %error, "cannot use a file in the folder of payloads"),
+            Err(error) => result = result.and(keep_as_suspect(shared, disk, hash, error)),
         }
     }
-    Handle::current().block_on(shared.queue.ask(Request::Evict))
+    Handle::current().block_on(shared.queue.ask(Request::Evict))?;
+    result.map_err(|error| StoreError(error.to_string()))
+}
+
+/// Makes the file of a missing payload a suspect, after [`recognise`] has failed with that error. Blocks.
+pub(crate) fn keep_as_suspect(shared: &Shared, disk: &Arc<Disk>, hash: ContentHash, error: io::Error) -> io::Result<()> {
+    tracing::warn!(%hash, %error, "cannot use a file in the folder of payloads; it is kept, and will be checked again");
+    let cause = cause_of(&error).ok_or(error)?.max(SuspectCause::ReadError);
+    let Some(file) = disk.open(disk.payload(hash))? else { return Ok(()) };
+    let suspect = SuspectRow { size: file.length()?, location: shared.disks.locate(disk), object: None, cause, is_cache: false };
+    if suspect.size <= INLINE_MAX as u64 {
+        return Ok(());
+    }
+    give_up(shared, Noted::from([(hash, Evidence::Unlisted(suspect))])).map_err(io::Error::other)
 }
 
 fn list_as_shard(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<bool> {
     disk.open(disk.payload(hash))?.map_or(Ok(false), |file| shards::list_by_label(shared, hash, &file, file.length()?))
 }
 
-/// Makes all payloads on a disk missing, unless it returns meanwhile. Blocks.
+/// Stops counting the payloads on an absent disk, unless it returns meanwhile. Blocks.
 pub(crate) fn give_up_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreError> {
     for byte in (0..=u8::MAX).take_while(|_| shared.online_disk(disk).is_none()) {
         let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
@@ -161,7 +217,7 @@ pub(crate) fn give_up_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreErr
         reading(|| {
             for row in shared.view()?.range(tables::LOCATIONS, &first..=&last)? {
                 let (hash, (id, serial)) = row.map(|(hash, location)| (ContentHash(*hash.value()), location.value()))?;
-                gone.extend((id == disk.0).then_some((hash, Evidence::NoFile(Location { disk, serial }))));
+                gone.extend((id == disk.0).then_some((hash, shared.evidence_of_absent_disk(Location { disk, serial }))));
             }
             Ok(())
         })?;
@@ -223,6 +279,7 @@ mod tests {
         let fixture = fixture.reopened();
         run_check(&fixture).await;
         assert_eq!((held(&fixture, &all), fixture.store.usage().damaged), ([true, false, true], 1), "one came back with other bytes");
+        assert_eq!(fixture.store.usage().suspects, 1, "some of those may be right");
         assert!(fixture.reopened().bytes(ContentHash::of(&all[2])).as_ref() == Some(&all[2]));
     }
 

@@ -139,15 +139,28 @@ impl TreeFile {
         outboard: TempFile,
         on_block: impl Fn(u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<(ContentHash, TempFile)> {
-        let (mut tree, mut block) = (Self::new(outboard), vec![0; TREELESS_MAX]);
-        for offset in (0..size).step_by(TREELESS_MAX) {
-            block.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
-            data.read_exact_at(offset, &mut block)?;
-            on_block(offset, &block)?;
-            tree.update(&block)?;
-        }
+        let mut tree = Self::new(outboard);
+        read_blocks(data, size, |offset, block| on_block(offset, block).and_then(|()| tree.update(block)))?;
         tree.finish()
     }
+}
+
+/// Hashes a payload of `size` bytes and several groups. Returns its hash, and its outboard in memory. Blocks.
+pub(crate) fn compute(data: &dyn ReadAt, size: u64) -> io::Result<(ContentHash, Vec<u8>)> {
+    let mut hasher = TreeHasher::new(Vec::new());
+    read_blocks(data, size, |_, block| hasher.update(block))?;
+    hasher.finish()
+}
+
+/// Reads `size` bytes in blocks, and gives each to `on_block` with its offset.
+fn read_blocks(data: &dyn ReadAt, size: u64, mut on_block: impl FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+    let mut block = vec![0; TREELESS_MAX];
+    for offset in (0..size).step_by(TREELESS_MAX) {
+        block.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
+        data.read_exact_at(offset, &mut block)?;
+        on_block(offset, &block)?;
+    }
+    Ok(())
 }
 
 /// The chunks that a range of bytes touches.

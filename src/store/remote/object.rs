@@ -35,11 +35,16 @@ impl Shared {
             return Ok(None);
         }
         let Some(serial) = reading(|| Ok(self.view()?.get(tables::OFFLOADED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
+        self.open_object(ObjectName { hash, serial }, size).map(Some)
+    }
+
+    /// The object with that name, whether the database lists it or not. This makes no request.
+    pub(crate) fn open_object(&self, name: ObjectName, size: u64) -> Result<Arc<RemoteObject>, StoreError> {
         let link = Arc::clone(
             self.remote.get().ok_or_else(|| StoreError("the payload is in an object store, but --payloads is not set".to_owned()))?,
         );
-        let (me, name) = (self.identity.lock().id, ObjectName { hash, serial });
-        Ok(Some(Arc::new(RemoteObject { link, me, name, size, window: Mutex::default() })))
+        let me = self.identity.lock().id;
+        Ok(Arc::new(RemoteObject { link, me, name, size, window: Mutex::default() }))
     }
 }
 

@@ -247,3 +247,19 @@ async fn spare_files_stay_while_the_bucket_is_empty() {
     scene.offloader.look().await.unwrap();
     assert!(scene.squeeze().await && scene.reads());
 }
+
+#[tokio::test]
+async fn an_object_outlasts_damage_to_its_tree_on_the_disk() {
+    let scene = Scene::only_offloaded().await;
+    let store = &scene.fixture.store;
+    let names = scene.remote.names();
+    crate::fixture::flip(&store.shared.folder.disk.outboard(scene.hash), 3);
+    assert!(!store.is_whole(scene.hash));
+    scene.carry().await;
+    let suspect = store.suspects_after(None, 9).unwrap().remove(0);
+    let (block, piece) = suspect.piece().unwrap().unwrap();
+    let read = async |number| Ok(crate::Stripe::combine(block, number, &[(piece, store.read_unverified(block, piece, number)?)]).unwrap());
+    suspect.rebuild(read).await.unwrap();
+    scene.carry().await;
+    assert!(scene.squeeze().await && scene.reads() && scene.remote.names() == names);
+}

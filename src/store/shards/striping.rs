@@ -31,7 +31,7 @@ const PAIR: u64 = 64;
 /// The end of a label.
 const MAGIC: &[u8; 8] = b"gcshard1";
 /// The bytes of a label: the hash and the size of the block, the shard, and [`MAGIC`].
-pub(super) const LABEL: usize = 32 + 8 + 3 + 8;
+pub(crate) const LABEL: usize = 32 + 8 + 3 + 8;
 
 /// The matrices of the codes that were used. There are 60 codes.
 static CODECS: Mutex<BTreeMap<Code, Arc<ReedSolomon>>> = Mutex::new(BTreeMap::new());
@@ -48,7 +48,7 @@ pub struct Striping {
 /// A stripe that is not verified yet.
 #[derive(Debug)]
 pub struct Stripe {
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// Its bytes in the block.
     pub(crate) range: Range<u64>,
     /// Their Bao encoding, which padding may follow.
@@ -66,6 +66,12 @@ impl Stripe {
         number * STRIPE
     }
 
+    /// The bytes of a block that the stripe with that number has. The range is empty if there is no such stripe.
+    pub(crate) fn range_in(block: Block, number: u64) -> Range<u64> {
+        let start = number.saturating_mul(STRIPE);
+        start..block.size.min(start.saturating_add(STRIPE))
+    }
+
     /// Its bytes. Fails unless they are those of that block.
     pub fn verified(&self, block: Block) -> io::Result<Vec<u8>> {
         tree::decode(block.hash, block.size, &self.range, &self.encoded)
@@ -80,17 +86,17 @@ impl Striping {
 
     /// A stripe without its encoding.
     pub(super) fn empty(self, number: u64) -> Stripe {
-        Stripe { number, range: self.range_of(number), encoded: Vec::with_capacity(self.unit_size(number) * self.code.width()) }
-    }
-
-    fn range_of(self, stripe: u64) -> Range<u64> {
-        stripe * STRIPE..self.block.size.min((stripe + 1).saturating_mul(STRIPE))
+        Stripe {
+            number,
+            range: Stripe::range_in(self.block, number),
+            encoded: Vec::with_capacity(self.unit_size(number) * self.code.width()),
+        }
     }
 
     /// Every stripe has room for the longest proof: its ancestors in the tree, and its own inner nodes.
     fn unit_size(self, stripe: u64) -> usize {
         let proof = PAIR * (u64::from(self.count().next_power_of_two().ilog2()) + STRIPE / GROUP as u64 - 1);
-        let range = self.range_of(stripe);
+        let range = Stripe::range_in(self.block, stripe);
         usize::try_from(proof + range.end - range.start).unwrap_or(usize::MAX).div_ceil(self.code.data())
     }
 

@@ -13,9 +13,9 @@ use crate::fixture::{Fixture, blob, content, copy_dir, files, noise, write};
 /// A block with all its shards.
 pub(crate) struct Coded {
     pub(crate) bytes: Vec<u8>,
-    striping: Striping,
-    shards: Vec<(Shard, Bytes)>,
-    hashes: Vec<ContentHash>,
+    pub(crate) striping: Striping,
+    pub(crate) shards: Vec<(Shard, Bytes)>,
+    pub(crate) hashes: Vec<ContentHash>,
 }
 
 impl Coded {
@@ -23,7 +23,7 @@ impl Coded {
         Self::of(noise(200_000, 1), "2+1").await
     }
 
-    async fn of(bytes: Vec<u8>, code: &str) -> Self {
+    pub(crate) async fn of(bytes: Vec<u8>, code: &str) -> Self {
         let source = Fixture::new();
         let stored = source.upload(&bytes).await;
         source.persist(&[(blob(1), &record_of(&bytes))]).await;

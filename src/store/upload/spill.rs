@@ -51,7 +51,7 @@ impl Spill {
         self.written.length
     }
 
-    /// Takes the next buffer. Only the last one may end inside a group.
+    /// Takes the next buffer.
     pub(crate) fn absorb(mut self, shared: &Shared, buffer: &[u8]) -> io::Result<Self> {
         while let Err(error) = self.append(shared, buffer) {
             self = self.written.relocate(shared, buffer.len() as u64, error)?;

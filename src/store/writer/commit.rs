@@ -12,8 +12,8 @@
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
 //! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. The pins of
 //!    undecided writes are stored ([`pinning`]), and so are the deferrals that the core asks for ([`keeping`]).
-//! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing and is fetched
-//!    again. Claims for superseded versions are dropped.
+//! 5. A corrupt or unreadable copy stays as a suspect, with all its claims ([`suspects`]). If a live version refers to
+//!    the payload, the payload becomes missing and is fetched again.
 //! 6. The usage counters match the tables after every commit.
 //! 7. As an exception to 4, an overwritten payload may stay as cache for a short time ([`crate::payloads::covered`]).
 //!
@@ -28,24 +28,24 @@ mod locations;
 mod offloading;
 mod pinning;
 mod shards;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
-use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::layout::retention::{self, References, Wait};
+use gossip_cdn_protocol::model::layout::{Layout, SuspectCause};
 use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId};
 use gossip_cdn_protocol::{BlobId, ContentHash, Persist, Record, Version};
 use redb::Error;
 
-use self::locations::Deletion;
 use crate::bucket_usage::UsageChanges;
+use crate::disks::removal::{Reason, Removal};
 use crate::disks::{DiskId, Location};
 use crate::log::Changing;
 use crate::objects::schedule;
-use crate::payloads::damage::Evidence;
 use crate::payloads::pins::Pins;
 use crate::tables::indexes::IndexRows as _;
 use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes, inline, retained};
@@ -64,22 +64,11 @@ pub(crate) struct Batch<'pins> {
     log: Option<Changing>,
     /// Payloads that may have lost their last claim.
     candidates: BTreeSet<ContentHash>,
+    /// Those candidates that are shards which other nodes have taken over.
+    handed_off: BTreeSet<ContentHash>,
     /// Payloads that may have to go to the remote tier.
     newly_kept: Vec<ContentHash>,
     outcome: Outcome,
-}
-
-/// A copy that turned out to be damaged, and no longer counts as here.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Damaged {
-    pub(crate) hash: ContentHash,
-    /// The length that a record states, if the payload is missing now.
-    pub(crate) missed: Option<u64>,
-    pub(crate) disk: DiskId,
-    /// Whether its files may be touched. If not, a good copy may be taking their names.
-    pub(crate) free: bool,
-    /// Whether its file is gone.
-    pub(crate) is_gone: bool,
 }
 
 /// What remains to be done when the commit is on disk.
@@ -92,16 +81,14 @@ pub(crate) struct Outcome {
     pub(crate) resolved: Vec<ContentHash>,
     /// Payloads that were collected.
     pub(crate) collected: Vec<ContentHash>,
-    /// Collected payloads that have files.
-    pub(crate) files: Vec<Deletion>,
+    /// The files of collected payloads, each with its disk.
+    pub(crate) removals: Vec<(DiskId, Removal)>,
     /// The disks that have got files.
     pub(crate) filled: BTreeSet<DiskId>,
     /// Files that are no longer needed, but cannot be deleted yet.
     pub(crate) strays: Vec<(DiskId, ContentHash)>,
-    /// Offloaded payloads that lose only their file. They are among the collected ones.
-    pub(crate) shed: Vec<ContentHash>,
-    /// Copies that turned out to be damaged.
-    pub(crate) damaged: Vec<Damaged>,
+    /// Copies that no longer count, each with the cause; `None` if its bytes are gone.
+    pub(crate) damaged: Vec<(ContentHash, Option<SuspectCause>)>,
     /// How many damaged payloads were replaced.
     pub(crate) replaced: u64,
     /// Bytes of the small payloads that were written.
@@ -127,6 +114,7 @@ impl<'pins> Batch<'pins> {
             buckets: UsageChanges::default(),
             log: None,
             candidates: released,
+            handed_off: BTreeSet::new(),
             newly_kept: Vec::new(),
             outcome: Outcome { usage, ..Outcome::default() },
         }
@@ -452,6 +440,7 @@ impl<'pins> Batch<'pins> {
     pub(crate) fn payload(&mut self, hash: ContentHash, size: u64, inline: Option<&Bytes>, location: Location) -> Result<(), Error> {
         self.candidates.insert(hash);
         self.outcome.resolved.push(hash);
+        self.replace_suspect(hash, location)?;
         let is_here = self.is_here(hash)?;
         if is_here {
             self.unmark_cache(hash)?;
@@ -488,52 +477,34 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Removes a copy that was found damaged, if it still is.
-    pub(crate) fn damaged(&mut self, hash: ContentHash, evidence: &Evidence) -> Result<(), Error> {
-        let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { return Ok(()) };
-        let still = match evidence {
-            Evidence::Inline => inline::get(&self.rows, hash)?.is_none_or(|bytes| ContentHash::of(&bytes) != hash),
-            Evidence::Object(name) => self.size_if_named(tables::OFFLOADED, *name)?.is_some(),
-            Evidence::File(location) | Evidence::NoFile(location) => {
-                !self.rows.has(tables::INLINE, &hash.0)? && self.rows.location(hash)? == *location
+    /// Stops counting a payload as here. If a live version names it, it is missing now.
+    fn lose(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        let was_cache = self.unmark_cache(hash)?;
+        self.unlist_payload(hash, size)?;
+        self.on_shard_lost(hash)?;
+        if let Some((key, _)) = self.claimants(hash)?.into_iter().find(|(_, is_live)| *is_live) {
+            let size = self.named_size(&key, hash)?;
+            self.rows.insert(tables::MISSING, &hash.0, (size, &key));
+            if !was_cache {
+                self.note_damage(hash)?;
             }
-        };
-        if !still || self.survives(hash, size, evidence)? {
-            return Ok(());
         }
-        let free = matches!(evidence, Evidence::File(_)) && self.pins.condemn_files(hash);
-        let disk = self.disk_of(hash)?;
-        let missed = self.lose(hash, size)?;
-        self.outcome.damaged.push(Damaged { hash, missed, disk, free, is_gone: matches!(evidence, Evidence::NoFile(_)) });
-        Ok(())
+        self.drop_empty_claims(hash)
     }
 
-    /// Removes the rows of a payload whose bytes are gone. If a live version names it, it is missing now, and this
-    /// returns the size that the version states.
-    fn lose(&mut self, hash: ContentHash, size: u64) -> Result<Option<u64>, Error> {
-        let was_cache = self.unmark_cache(hash)?;
-        self.remove_payload(hash, size)?;
-        self.on_shard_lost(hash)?;
-        // Shards of the block still need the claims of covered versions, and their own collection.
-        let has_shards = self.has_piece(hash)?;
-        self.candidates.extend(has_shards.then_some(hash));
-        let mut missed = None;
-        for (key, live) in self.claimants(hash)? {
-            if !has_shards {
-                self.drop_retained(&key, hash)?;
-            }
-            if !live && !has_shards {
+    /// Drops the claims of covered versions on a block, unless a shard or a suspect still needs them.
+    fn drop_empty_claims(&mut self, hash: ContentHash) -> Result<(), Error> {
+        if self.has_piece(hash)? {
+            self.candidates.insert(hash);
+            return Ok(());
+        }
+        for (key, is_live) in self.claimants(hash)? {
+            self.drop_retained(&key, hash)?;
+            if !is_live {
                 self.rows.remove(tables::OWNERS, &tables::owner_bytes(hash, &key));
-            } else if live && missed.is_none() {
-                let size = self.named_size(&key, hash)?;
-                self.rows.insert(tables::MISSING, &hash.0, (size, &key));
-                if !was_cache {
-                    self.note_damage(hash)?;
-                }
-                missed = Some(size);
             }
         }
-        Ok(missed)
+        Ok(())
     }
 
     /// The record no longer retains those bytes, whatever they waited for.
@@ -545,25 +516,43 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Removes the rows of a payload.
-    fn remove_payload(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+    /// Removes the bytes of a condemned payload: a small one in this commit, and a file after it.
+    fn remove_bytes(&mut self, disk: DiskId, removal: Removal) -> Result<(), Error> {
+        self.outcome.collected.push(removal.hash);
+        match removal.size {
+            Some(size) if size <= INLINE_MAX as u64 => {
+                inline::remove(&mut self.rows, removal.hash)?;
+                self.outcome.removed += size;
+            }
+            Some(_) | None => self.outcome.removals.push((disk, removal)),
+        }
+        Ok(())
+    }
+
+    /// Removes the rows that list a payload as here. Its bytes on the disk stay.
+    fn unlist_payload(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         if size > INLINE_MAX as u64 {
             self.unlocate(hash, size)?;
         }
         self.rows.remove(tables::PAYLOADS, &hash.0);
-        inline::remove(&mut self.rows, hash)?;
-        self.outcome.removed += if size <= INLINE_MAX as u64 { size } else { 0 };
         self.rows.remove(tables::UNOWNED, &hash.0);
         self.outcome.usage.payloads = self.outcome.usage.payloads.saturating_sub(1);
         self.outcome.usage.payload_bytes = self.outcome.usage.payload_bytes.saturating_sub(size);
         self.withdraw(hash, size)
     }
 
+    fn reason_to_collect(&self, hash: ContentHash) -> Reason {
+        if self.handed_off.contains(&hash) { Reason::HandedOff } else { Reason::Unnamed }
+    }
+
     /// Collects payloads that no record claims, and writes the counters. Returns the rows for the journal.
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
         self.collect_shards()?;
         for hash in std::mem::take(&mut self.candidates) {
-            let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { continue };
+            let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else {
+                self.collect_suspect(hash)?;
+                continue;
+            };
             if self.references(hash)?.are_durable() {
                 continue;
             }
@@ -573,9 +562,8 @@ impl<'pins> Batch<'pins> {
                 continue;
             }
             self.unmark_cache(hash)?;
-            self.delete_file(hash)?;
-            self.remove_payload(hash, size)?;
-            self.outcome.collected.push(hash);
+            self.remove_bytes(self.disk_of(hash)?, Removal { hash, size: Some(size), reason: self.reason_to_collect(hash) })?;
+            self.unlist_payload(hash, size)?;
             if self.has_piece(hash)? {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
             }
@@ -961,7 +949,8 @@ mod tests {
                         let Step::Damage(bytes) = *step else { continue };
                         let hash = ContentHash::of(&[bytes]);
                         if here(&batch.rows).contains(&hash) {
-                            batch.lose(hash, 1).unwrap();
+                            inline::remove(&mut batch.rows, hash).unwrap();
+                            batch.damaged(hash, &crate::payloads::damage::Evidence::Inline, false).unwrap();
                             before.remove(&hash);
                             // Versions with these bytes, and versions that they cover, need not stay readable.
                             let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));

@@ -15,11 +15,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 
 use super::checkpoint::{self, Checkpoint, Checkpointed};
-use super::commit::{Batch, Damaged, Outcome};
+use super::commit::{Batch, Outcome};
 use super::queue::{Request, answer};
 use crate::database::health::Degraded;
 use crate::journal::Journal;
@@ -136,6 +137,7 @@ impl Committer {
                 outcome.resolved.iter().for_each(|hash| self.shared.arrivals.forget(*hash));
                 self.note_chores(&outcome);
                 self.count_damage(&outcome);
+                log_damage(&outcome);
                 self.shared.damages.clear(noted);
                 answer_all(batch, &Ok(()));
                 Some(outcome)
@@ -154,7 +156,7 @@ impl Committer {
         let mut changes = self.begin(released)?;
         // Damaged copies go before new ones are added.
         for (hash, evidence) in noted {
-            changes.damaged(*hash, evidence)?;
+            changes.damaged(*hash, evidence, self.shared.may_shed())?;
         }
         let mut key = None;
         // Everything becomes durable at once, so payloads can come first. Then no record of this commit lacks them.
@@ -269,39 +271,27 @@ impl Committer {
     }
 }
 
-/// Keeps the good parts of damaged payloads that are missing now, for their transfers.
-fn set_aside(shared: &Shared, outcome: &Outcome) {
-    let Shared { arrivals, pins, .. } = shared;
-    let (gone, corrupt): (Vec<&Damaged>, Vec<_>) = outcome.damaged.iter().partition(|damaged| damaged.is_gone);
-    if !gone.is_empty() {
-        tracing::error!(
-            files = gone.len(),
-            "payload files are gone from their disk; they will be fetched again if another node has a copy"
-        );
+fn log_damage(outcome: &Outcome) {
+    let mut gone = 0;
+    for (hash, cause) in &outcome.damaged {
+        match cause {
+            Some(SuspectCause::Mismatch) => tracing::error!(%hash, "found a corrupt payload; it is kept until it can be repaired"),
+            Some(SuspectCause::ReadError) => tracing::error!(%hash, "cannot read a payload; it is kept, and will be checked again"),
+            // The disk has logged that it is offline.
+            Some(SuspectCause::Offline) => {}
+            None => gone += 1,
+        }
     }
-    for Damaged { hash, missed, disk, free, .. } in corrupt {
-        tracing::error!(%hash, "found a corrupt payload; it will be fetched again if another node has a copy");
-        if !free {
-            continue;
-        }
-        match (shared.online_disk(*disk), missed) {
-            (Some(disk), Some(size)) => arrivals.keep(*hash, disk.set_aside(*hash, *size)),
-            (Some(disk), None) => disk.remove(*hash, 0),
-            (None, _) => {}
-        }
-        pins.spare(&[*hash]);
+    if gone > 0 {
+        tracing::error!(files = gone, "payload files are gone from their disk; they will be fetched again if another node has a copy");
     }
 }
 
-/// Removes the files of payloads that have no row any more, and spare files that made way.
+/// Removes the files that a commit has released. Those on an offline disk are strays when it returns.
 pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
-    set_aside(shared, outcome);
-    for file in &outcome.files {
-        shared.online_disk(file.disk).inspect(|disk| disk.remove(file.hash, file.size));
-    }
-    for hash in &outcome.shed {
-        if let Err(error) = shared.folder.shed(*hash) {
-            tracing::warn!(%hash, %error, "cannot remove a payload file; it will be removed at the next start");
+    for (disk, removal) in &outcome.removals {
+        if let Some(disk) = shared.online_disk(*disk) {
+            disk.remove(*removal);
         }
     }
     shared.pins.spare(&outcome.collected);

@@ -390,6 +390,7 @@ fn every_route_admits_exactly_the_clients_in_its_row() {
         "surviving",
         "reading",
         "inventory",
+        "unverified",
         "stripes",
         "witness",
         "echo",

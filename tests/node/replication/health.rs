@@ -46,7 +46,8 @@ fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_after
     eventually("it is dead", || is_dead(node, &gone));
     let missing = listed(node, "--lost");
     let count = |state: &str| {
-        let mut files = json!({"replicated": 40 - missing.len(), "copying": 0, "under_replicated": 0, "unavailable": 0, "lost": 0});
+        let mut files =
+            json!({"replicated": 40 - missing.len(), "copying": 0, "under_replicated": 0, "unavailable": 0, "damaged": 0, "lost": 0});
         files[state] = missing.len().into();
         files
     };

@@ -36,7 +36,7 @@ fn flip_in_database(node: &Node, bytes: &[u8], bits: usize) {
     }
 }
 
-fn damage(node: &Node, name: &str) -> u64 {
+pub(super) fn damage(node: &Node, name: &str) -> u64 {
     node.status()["damage"][name].as_u64().unwrap()
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn metric(node: &Node, name: &str) -> u64 {
     line.trim().parse().unwrap()
 }
 
-fn all_hold(nodes: &[Node], payloads: u64) -> bool {
+pub(super) fn all_hold(nodes: &[Node], payloads: u64) -> bool {
     nodes.iter().all(|node| node.status()["payloads"] == payloads)
 }
 

@@ -35,16 +35,21 @@ fn computed(node: &Node) -> u64 {
 
 /// Three nodes with the code 2+1, and the bytes of their object `/app/file`.
 fn coded_network() -> (Network, Vec<u8>) {
+    coded_network_with(2_500_000)
+}
+
+/// Three nodes with the code 2+1, and the bytes of their object `/app/file`, which has that size.
+pub(super) fn coded_network_with(size: usize) -> (Network, Vec<u8>) {
     let network = Network::placed(2, &[SPACE; 3]);
     run(&network.nodes[0], &["settings", "code=2+1"]);
-    let bytes = noise(2_500_000, 1);
+    let bytes = noise(size, 1);
     assert_eq!(network.nodes[0].put("/app/file", &bytes).status, 201);
     await_pieces(&network.nodes, 3, 0);
     (network, bytes)
 }
 
 /// Removes the cached copies of `/app/file`, so that only its shards are left.
-fn empty_caches(network: &mut Network, bytes: &[u8]) {
+pub(super) fn empty_caches(network: &mut Network, bytes: &[u8]) {
     let name = blake3::hash(bytes).to_string();
     for node in network.nodes.iter_mut().filter(|node| node.placement("cached_bytes") != 0) {
         node.server.terminate();

@@ -39,7 +39,7 @@ fn the_banner_tells_when_files_have_no_copy() {
     browser.says("dialog", "All 2 files have all their copies.");
     browser.press("Close");
     network.nodes[0].server.kill();
-    browser.says("#health.gone", "All 2 files have no copy on a node that answers.");
+    browser.says("#health.gone", "All 2 files have no copy on a node or disk that answers.");
     browser.press("Show them");
     browser.says("table", "large.bin");
 }

@@ -13,6 +13,7 @@ use redb::Error;
 use super::Batch;
 use super::offloading::ByHash;
 use crate::disks::DiskId;
+use crate::disks::removal::{Reason, Removal};
 use crate::space::{Excess, SpaceState};
 use crate::{Shared, tables};
 
@@ -25,16 +26,15 @@ impl Batch<'_> {
         for &(disk, bytes) in excess {
             let left = self.turn_hand((tables::CACHE, disk), bytes, &shared.space, Self::remove_cache)?;
             if shared.may_shed() {
-                self.turn_hand((tables::SPARE, disk), left, &shared.space, |batch, hash, _| batch.shed(hash))?;
+                self.turn_hand((tables::SPARE, disk), left, &shared.space, Self::shed)?;
             }
         }
         Ok(())
     }
 
     pub(super) fn remove_cache(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        self.outcome.collected.push(hash);
-        self.delete_file(hash)?;
-        self.lose(hash, size).map(drop)
+        self.remove_bytes(self.disk_of(hash)?, Removal { hash, size: Some(size), reason: Reason::HandedOff })?;
+        self.lose(hash, size)
     }
 
     /// Condemns and removes payloads of a table of sizes, on one disk or on any. Returns how many of the bytes it did

@@ -3,7 +3,7 @@
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::code::Piece;
-use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange};
+use gossip_cdn_protocol::model::layout::retention::{self, KeepingChange, LocalCopy};
 use redb::Error;
 
 use super::Batch;
@@ -19,7 +19,10 @@ impl Batch<'_> {
                 if references.allow_handoff(piece, names, self.rows.names(hash)?) {
                     match piece {
                         Piece::Whole => self.let_go(hash)?,
-                        Piece::Shard(shard) => self.unlist_shard(hash, shard)?,
+                        Piece::Shard(shard) => {
+                            self.handed_off.extend(self.rows.possible_pieces(hash)?.remove(&piece));
+                            self.unlist_shard(hash, shard)?;
+                        }
                     }
                 }
             }
@@ -33,7 +36,10 @@ impl Batch<'_> {
                 self.candidates.insert(hash);
             }
             KeepingChange::Waive => {
-                self.forget_damage(hash)?;
+                // The mark keeps the block in the repair queue, so that a repaired suspect is handed off.
+                if !self.awaits_repair(hash)? {
+                    self.forget_damage(hash)?;
+                }
                 self.stop_awaiting(hash)?;
                 self.claimants(hash)?.iter().try_for_each(|(key, _)| self.release(key, hash))?;
             }
@@ -60,10 +66,11 @@ impl Batch<'_> {
         Ok(stays)
     }
 
-    /// Adds a payload that only readers want. A copy that is kept already stays so, and a pinned one is kept.
+    /// Adds a payload that only readers want. It is kept if it replaces a kept copy or suspect, or if it is pinned.
     pub(crate) fn cached_payload(&mut self, row: &PayloadRow) -> Result<(), Error> {
         let hash = row.hash;
-        let before = self.rows.copy(hash)?;
+        let suspect = self.suspect(hash)?.map(|suspect| LocalCopy { size: suspect.size, is_kept: !suspect.is_cache });
+        let before = self.rows.copy(hash)?.or(suspect);
         self.payload(hash, row.size, row.inline.as_ref(), row.location)?;
         if retention::arrives_as_cache(before, self.is_pinned(hash)?) { self.mark_cache(hash) } else { Ok(()) }
     }

@@ -7,17 +7,9 @@ use gossip_cdn_protocol::ContentHash;
 use redb::Error;
 
 use super::Batch;
+use crate::disks::removal::{Reason, Removal};
 use crate::disks::{DiskId, DiskUsage, Location};
 use crate::{Shared, tables};
-
-/// A file that is to be deleted after the commit.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Deletion {
-    pub(crate) hash: ContentHash,
-    pub(crate) disk: DiskId,
-    /// In bytes; 0 if it is not known.
-    pub(crate) size: u64,
-}
 
 impl Batch<'_> {
     /// Notes where the new file of a payload is. If it was here before, it must not be cache.
@@ -52,31 +44,24 @@ impl Batch<'_> {
         }
     }
 
-    /// Has the file of a condemned payload deleted, if it has one. Call it before its rows go.
-    pub(super) fn delete_file(&mut self, hash: ContentHash) -> Result<(), Error> {
-        let file = self.rows.file(hash)?;
-        self.outcome.files.extend(file.map(|(size, location)| Deletion { hash, disk: location.disk, size }));
-        Ok(())
-    }
-
     /// Deletes those files on a disk that are still strays.
     pub(crate) fn delete_strays(&mut self, disk: DiskId, hashes: &[ContentHash], shared: &Shared) -> Result<(), Error> {
+        let Some(online) = shared.online_disk(disk) else { return Ok(()) };
         for &hash in hashes {
-            let is_needed = match self.rows.file(hash)? {
+            let reason = match self.rows.file(hash)? {
                 Some((_, location)) if shared.online_disk(location.disk).is_none() => {
                     // The payload is about to be missing, and a check then finds this file.
-                    shared.online_disk(disk).inspect(|disk| disk.chores.lock().needs_check = true);
-                    true
+                    online.chores.lock().needs_check = true;
+                    continue;
                 }
-                Some((_, location)) => location.disk == disk,
-                None => self.rows.lacks(hash)? || self.rows.is_pinned(hash)?,
+                Some((_, location)) if location.disk == disk => continue,
+                Some(_) => Reason::Replaced,
+                None if self.rows.lacks(hash)? || self.rows.is_pinned(hash)? => continue,
+                None if online.is_taken_over() => Reason::GivenUp,
+                None => Reason::Unnamed,
             };
-            if is_needed {
-                continue;
-            }
             if self.pins.condemn_files(hash) {
-                self.outcome.collected.push(hash);
-                self.outcome.files.push(Deletion { hash, disk, size: 0 });
+                self.remove_bytes(disk, Removal { hash, size: None, reason })?;
             } else {
                 self.outcome.strays.push((disk, hash));
             }

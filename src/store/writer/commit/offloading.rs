@@ -10,6 +10,8 @@ use redb::Error;
 
 use super::Batch;
 use crate::INLINE_MAX;
+use crate::disks::DiskId;
+use crate::disks::removal::{Reason, Removal};
 use crate::payloads::damage::Evidence;
 use crate::remote::{ObjectName, RemoteChange, RemoteUsage};
 use crate::tables::{self, StoreTable};
@@ -58,8 +60,7 @@ impl Batch<'_> {
             if !self.rows.has(tables::UNSENT, &hash.0)? && !self.rows.has(tables::OFFLOADED, &hash.0)? {
                 let serial = self.remote().serial.wrapping_add(1);
                 self.remote().serial = serial;
-                self.remote().unsent_bytes += copy.size;
-                self.rows.insert(tables::UNSENT, &hash.0, serial);
+                self.queue_as(ObjectName { hash, serial }, copy.size);
             }
         }
         Ok(())
@@ -69,9 +70,19 @@ impl Batch<'_> {
     pub(super) fn send_again(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let Some(serial) = self.take(tables::OFFLOADED, hash)? else { return Ok(()) };
         self.remote().bytes -= size;
-        self.remote().unsent_bytes += size;
-        self.rows.insert(tables::UNSENT, &hash.0, serial);
+        self.queue_as(ObjectName { hash, serial }, size);
         self.unmark_spare(hash)
+    }
+
+    /// Queues a payload of that size, to be sent under that name.
+    pub(super) fn queue_as(&mut self, name: ObjectName, size: u64) {
+        self.remote().unsent_bytes += size;
+        self.rows.insert(tables::UNSENT, &name.hash.0, name.serial);
+    }
+
+    pub(super) fn queue_deletion(&mut self, name: ObjectName) {
+        self.rows.insert(tables::UNDELETED, &tables::undeleted_key(name), ());
+        self.remote().undeleted += 1;
     }
 
     /// Schedules the deletion of a payload's object. An unsent one may exist too, if a crash came before its commit.
@@ -86,15 +97,13 @@ impl Batch<'_> {
         } else {
             return Ok(());
         };
-        self.rows.insert(tables::UNDELETED, &tables::undeleted_key(ObjectName { hash, serial }), ());
-        self.remote().undeleted += 1;
+        self.queue_deletion(ObjectName { hash, serial });
         Ok(())
     }
 
     /// Removes the file of an offloaded payload. The caller has condemned it.
-    pub(super) fn shed(&mut self, hash: ContentHash) -> Result<(), Error> {
-        self.outcome.collected.push(hash);
-        self.outcome.shed.push(hash);
+    pub(super) fn shed(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        self.remove_bytes(DiskId::FOLDER, Removal { hash, size: Some(size), reason: Reason::Offloaded })?;
         self.unmark_spare(hash)
     }
 
@@ -103,20 +112,27 @@ impl Batch<'_> {
         Ok(self.value(tables::OFFLOADED, hash)?.is_some() && !self.rows.has(tables::SPARE, &hash.0)?)
     }
 
-    /// Drops the damaged one of file and object. Returns whether the payload is still here.
-    pub(super) fn survives(&mut self, hash: ContentHash, size: u64, evidence: &Evidence) -> Result<bool, Error> {
+    /// Stops using the damaged one of file and object. Returns whether the payload is still here. `may_shed` says
+    /// whether the remote tier can be relied on.
+    pub(super) fn survives(&mut self, hash: ContentHash, size: u64, evidence: &Evidence, may_shed: bool) -> Result<bool, Error> {
         let Some(serial) = self.value(tables::OFFLOADED, hash)? else { return Ok(false) };
-        if !matches!(evidence, Evidence::Object(_)) {
-            tracing::error!(%hash, "found a corrupt payload file; reading the payload from the object store instead");
-            return if self.pins.condemn_files(hash) { self.shed(hash).map(|()| true) } else { Ok(true) };
+        let name = ObjectName { hash, serial };
+        let has_file = !self.is_only_offloaded(hash)?;
+        let is_about_object = matches!(evidence, Evidence::Object(_));
+        // A spare file is cache, so this is an eviction, and follows the same rule.
+        if !is_about_object && (may_shed || !has_file || matches!(evidence, Evidence::NoFile(_))) {
+            if self.pins.condemn_files(hash) {
+                tracing::error!(%hash, "cannot use a payload file; reading the payload from the object store instead");
+                self.shed(hash, size)?;
+            }
+            return Ok(true);
         }
-        let (name, has_file) = (ObjectName { hash, serial }, !self.is_only_offloaded(hash)?);
-        tracing::error!(%name, "an object in the object store is missing or corrupt; the node will neither use nor delete it");
+        tracing::error!(%name, "an object in the object store is missing, corrupt or out of reach; the node will not delete it");
         self.withdraw(hash, size)?;
-        // The error may lie in the tree on the disk. Then an operator can still upload the object again.
+        // The error may lie in the tree on the disk.
         self.cancel_deletion(name)?;
         self.newly_kept.push(hash);
-        Ok(has_file)
+        Ok(is_about_object && has_file)
     }
 
     /// The size of a payload, if that table gives its object that name.

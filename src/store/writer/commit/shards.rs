@@ -67,9 +67,9 @@ impl Batch<'_> {
         Ok(self.rows.get(tables::SHARD_FILES, &file.0)?.map(|row| ContentHash(*row.value().0)))
     }
 
-    /// Whether a whole copy of a block is here, or a shard is listed.
+    /// Whether a whole copy of a block is here or is a suspect, or a shard is listed.
     pub(super) fn has_piece(&self, block: ContentHash) -> Result<bool, Error> {
-        Ok(self.is_here(block)? || self.lists_shards() && !self.rows.listed_shards(block)?.is_empty())
+        Ok(self.is_here(block)? || self.suspect(block)?.is_some() || self.lists_shards() && !self.rows.listed_shards(block)?.is_empty())
     }
 
     fn lists_shards(&self) -> bool {

@@ -61,6 +61,7 @@ impl Platter {
         Inventory {
             is_whole: self.has_row(block),
             shards: self.shard_files(block).map(|(shard, file)| (shard, file.hashes.clone())).collect(),
+            ..Inventory::default()
         }
     }
 

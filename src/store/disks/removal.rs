@@ -1,0 +1,89 @@
+//! The one place that unlinks the file of a payload. Its caller must name a [`Reason`], and doubt is not among them.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use gossip_cdn_protocol::ContentHash;
+
+use super::disk::Disk;
+use super::shelves::remove;
+
+/// Most removals that wait for a further disk. The files of others become strays.
+const MAX_WAITING: usize = 1 << 16;
+
+/// Why stored bytes may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// Other nodes keep the block. A whole copy has been cache since then.
+    HandedOff,
+    /// The remote tier keeps the bytes. The tree stays, because it verifies them.
+    Offloaded,
+    /// Another disk of this node has a verified file.
+    Replaced,
+    /// No record names them, and no write or reader has pinned them.
+    Unnamed,
+    /// The operator has given up the unknown files of an earlier node.
+    GivenUp,
+}
+
+/// A payload whose bytes may go.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Removal {
+    pub(crate) hash: ContentHash,
+    /// In bytes; `None` for a file that the database does not list.
+    pub(crate) size: Option<u64>,
+    pub(crate) reason: Reason,
+}
+
+impl Disk {
+    /// Removes the file of a payload, without waiting for a further disk. Open readers can read on. On a read-only
+    /// disk the file stays as a stray.
+    pub(crate) fn remove(self: &Arc<Self>, Removal { hash, size, reason }: Removal) {
+        if self.is_read_only() {
+            return;
+        }
+        if self.queues.as_ref().is_some_and(|queues| queues.names.backlog() >= MAX_WAITING) {
+            self.chores.lock().needs_check = true;
+            return;
+        }
+        tracing::debug!(%hash, ?reason, "removing a payload file");
+        let disk = Arc::clone(self);
+        let size = size.unwrap_or(0);
+        self.condition.lock().freeing += size;
+        self.run_later(move || {
+            if let Err(error) = disk.unlink(hash, reason) {
+                tracing::warn!(%hash, %error, "cannot remove a payload file; it will be removed at the next start");
+                disk.doubt(&error);
+            }
+            let mut condition = disk.condition.lock();
+            condition.freeing = condition.freeing.saturating_sub(size);
+        });
+    }
+
+    fn unlink(&self, hash: ContentHash, reason: Reason) -> io::Result<()> {
+        remove(&self.payload(hash))?;
+        if reason != Reason::Offloaded {
+            remove(&self.outboard(hash))?;
+        }
+        self.measure()
+    }
+}
+
+/// Removes the folder of a disk that was emptied. Fails if it still has the file of a payload.
+pub(super) fn remove_emptied(root: &Path) -> io::Result<()> {
+    let payloads = root.join("payloads");
+    for shelf in fs::read_dir(&payloads)? {
+        let shelf = shelf?.path();
+        for entry in fs::read_dir(&shelf)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "obao") {
+                remove(&path)?;
+            }
+        }
+        fs::remove_dir(shelf)?;
+    }
+    fs::remove_dir(payloads)?;
+    fs::remove_dir_all(root)
+}

@@ -1,0 +1,103 @@
+//! Tests files of which no copy, or too few shards, are intact: their good parts are kept, served and combined.
+
+use gossip_cdn_cluster::{Network, Node, eventually, noise};
+
+use super::damage::{all_hold, damage, flip, payload_file};
+use super::shards::{await_pieces, coded_network_with, empty_caches};
+use crate::commands::cli;
+
+const SIZE: usize = 6 << 20;
+
+/// Lets a node find all its damage, without waiting for a repair.
+fn scrub(node: &Node) {
+    assert_eq!(node.post_with("/scrub", &[], b"").status, 202);
+    eventually("the scrub has ended", || node.status()["scrub"]["running"] == false);
+}
+
+/// Whether a node has no suspect, and each of its payload files has the hash in its name.
+fn is_intact(node: &Node) -> bool {
+    let entries = walkdir::WalkDir::new(node.data.join("payloads")).into_iter().flatten();
+    let mut files = entries.filter(|entry| entry.file_name().len() == 64);
+    damage(node, "suspect") == 0
+        && files.all(|file| std::fs::read(file.path()).is_ok_and(|bytes| file.file_name() == blake3::hash(&bytes).to_hex().as_str()))
+}
+
+fn await_repair(nodes: &[Node]) {
+    for node in nodes {
+        scrub(node);
+    }
+    eventually("all pieces are repaired", || nodes.iter().all(is_intact));
+}
+
+#[test]
+fn a_file_whose_shards_are_damaged_in_different_stripes_is_read_and_repaired() {
+    for (size, offsets) in [(SIZE, &[100_000, 2_900_000][..]), (500_000, &[10, 100_000, 200_000])] {
+        let (mut network, bytes) = coded_network_with(size);
+        empty_caches(&mut network, &bytes);
+        for (node, offset) in network.nodes.iter().zip(offsets) {
+            flip(&payload_file(node), *offset);
+        }
+        for node in &network.nodes {
+            let answer = node.get("/app/file");
+            assert!(answer.body == bytes, "{size}: status {}", answer.status);
+        }
+        await_repair(&network.nodes);
+        await_pieces(&network.nodes, 3, 0);
+    }
+}
+
+#[test]
+fn a_file_whose_copies_are_damaged_in_different_groups_is_repaired_whether_it_is_read_or_not() {
+    for (size, is_read) in [(2_500_000, true), (2_500_000, false), (500_000, true)] {
+        let network = Network::of(2);
+        let bytes = noise(size, 1);
+        let path = network.nodes[0].upload("file", &bytes);
+        eventually("both hold it", || all_hold(&network.nodes, 1));
+        // These neighbouring groups are in one stripe.
+        flip(&payload_file(&network.nodes[0]), 300_000);
+        flip(&payload_file(&network.nodes[1]), 320_000);
+        if is_read {
+            assert!(network.nodes.iter().all(|node| node.get(&path).body == bytes), "{size}");
+        }
+        await_repair(&network.nodes);
+        assert!(all_hold(&network.nodes, 1));
+    }
+}
+
+#[test]
+fn a_single_node_serves_a_file_whose_tree_is_damaged_and_computes_the_tree_again() {
+    let node = Node::alone();
+    let bytes = noise(SIZE, 1);
+    let path = node.upload("file", &bytes);
+    let tree = payload_file(&node).with_extension("obao");
+    let intact = std::fs::read(&tree).unwrap();
+    flip(&tree, 3);
+    assert!(node.get(&path).body == bytes);
+    eventually("the copy counts again", || damage(&node, "replaced") == 1);
+    assert!(std::fs::read(&tree).unwrap() == intact);
+}
+
+#[test]
+fn the_only_copy_of_a_file_serves_every_good_group_and_is_not_called_lost() {
+    let mut node = Node::alone();
+    let bytes = noise(SIZE, 1);
+    let path = node.upload("file", &bytes);
+    let bad_group = (3 << 20) + 16_384..(3 << 20) + 32_768;
+    flip(&payload_file(&node), bad_group.start as u64);
+    scrub(&node);
+    for good in [0..100, 3_000_000..bad_group.start, bad_group.end..SIZE] {
+        let answer = node.get_with(&path, &[("range", &format!("bytes={}-{}", good.start, good.end - 1))]);
+        assert!(answer.body == bytes[good.clone()], "{good:?}: status {}", answer.status);
+    }
+    let refusal = node.get(&path);
+    assert!(refusal.status == 503 && refusal.text().contains("damaged") && !refusal.text().contains("delete"));
+    eventually("it counts as damaged", || node.get("/-/health?fresh").json()["files"]["damaged"] == 1);
+    let advice = cli::run(cli::at(&node), &["doctor"]).expect(1).text().to_owned();
+    assert!(advice.contains("The only file is damaged") && !advice.contains("delete them"), "{advice}");
+
+    node.server.kill();
+    flip(&payload_file(&node), bad_group.start as u64);
+    node.restart();
+    eventually("the copy counts again", || is_intact(&node));
+    assert!(node.get(&path).body == bytes);
+}
