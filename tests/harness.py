@@ -259,7 +259,7 @@ def temporary_folder():
 
 
 def build(kind):
-    """Builds the node with cargo, and returns its path. `kind` is `debug` or `release`."""
+    """Builds the node with cargo, and returns its path. `kind` is `debug`, `daily` or `release`."""
     repository = Path(__file__).resolve().parents[1]
     command = ["build", "--locked"] if kind == "debug" else [f"build-{kind}"]
     subprocess.run(["cargo", *command], cwd=repository, check=True)

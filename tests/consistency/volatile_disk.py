@@ -5,6 +5,7 @@ the disk arrives here as an `fsync`. When the power is cut, each sector that was
 or loses it at random.
 """
 
+import contextlib
 import errno
 import mmap
 import os
@@ -26,10 +27,15 @@ FLUSH_TIME = 0.002
 
 
 class VolatileDisk:
-    """A disk of so many MiB that is mounted at `folder`. While `ignores_flushes` is set, it only pretends to flush."""
+    """A disk of so many MiB that is mounted at `folder`.
+
+    While `ignores_flushes` is set, it only pretends to flush. While `fails_reads` is set, it answers every read with EIO.
+    """
 
     def __init__(self, folder, mib):
         self.folder, self.ignores_flushes = folder, False
+        self.fails_reads = False
+        self.failed_reads = 0
         self._file, self._bytes = folder.with_suffix(".disk"), mmap.mmap(-1, mib << 20)
         # The offset and the earlier content of each write since the last flush.
         self._unflushed, self._has_power, self._lock = [], True, threading.Lock()
@@ -60,6 +66,16 @@ class VolatileDisk:
         subprocess.run(["umount", self.folder], check=True)
         self._has_power = True
         self._mount()
+
+    def drop_page_cache(self):
+        """Makes the next reads of all files reach the disk."""
+        subprocess.run(["sync", "--file-system", self.folder], check=True)
+        for path in filter(os.path.isfile, self.folder.rglob("*")):
+            with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def remount(self, options):
+        subprocess.run(["mount", "-o", f"remount,{options}", self.folder], check=True)
 
     def remove(self):
         subprocess.run(["umount", self.folder], check=True)
@@ -103,6 +119,9 @@ class VolatileDisk:
             return b""
         offset, size = TRANSFER.unpack_from(body)
         earlier = self._bytes[offset : offset + size]
+        if operation == READ and self.fails_reads:
+            self.failed_reads += 1
+            return errno.EIO
         if operation == READ:
             return earlier
         self._unflushed.append((offset, earlier))
