@@ -160,6 +160,8 @@ pub(crate) struct Placement {
     needs_relief: bool,
     /// Whether the store had shards at the last look. They need repair rounds even if this node keeps everything.
     has_shards: bool,
+    /// How many suspects had come back late at the last look. A sweep follows each change, and hands off the surplus ones.
+    late_returns: u64,
     repair_queue: RepairQueue,
     shard_queue: ShardQueue,
     /// One for each client that waits, and under `None` that of the repair round under way.

@@ -256,8 +256,9 @@ impl Shared {
             None => (self.space.derive((kept + free).max(1).min(size)), free),
         };
         let given = if given > 0 && self.remote.get().is_some() { crate::remote::ENDLESS } else { given };
+        let late_returns = self.damages.count(|counts| counts.late_returns);
         let usage = self.usage.lock();
-        Space { given, room, has_cache: usage.cached > 0, has_shards: usage.shards + usage.lost_shards > 0 }
+        Space { given, room, has_cache: usage.cached > 0, has_shards: usage.shards + usage.lost_shards > 0, late_returns }
     }
 
     /// How many bytes of cache have to go.

@@ -90,6 +90,8 @@ pub struct Space {
     pub has_cache: bool,
     /// Whether it knows of any shard of its own, intact or not.
     pub has_shards: bool,
+    /// How many suspects have come back since it was opened, after the repair had finished without them. They may be surplus.
+    pub late_returns: u64,
 }
 
 /// What refers to one payload in a store.

@@ -111,6 +111,10 @@ impl Placement {
             self.list_candidates(cx);
         }
         if self.needs_repair() {
+            let late_returns = cx.records.store().space().late_returns;
+            if std::mem::replace(&mut self.late_returns, late_returns) != late_returns {
+                self.repair_queue.sweep(cx.now.instant);
+            }
             for hash in cx.records.store().damaged(MAX_COUNTED)? {
                 self.repair_queue.include(hash, cx.now.instant);
             }

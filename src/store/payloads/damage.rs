@@ -51,6 +51,8 @@ pub struct DamageCounts {
     pub payloads: u64,
     /// Damaged payloads that were replaced by a good copy, whenever the damage was found.
     pub replaced: u64,
+    /// Suspects that came back after the repair had finished without them.
+    pub late_returns: u64,
     /// Records whose row was found damaged when the folder was opened. Other nodes send them again.
     pub records: u64,
     /// How often the indexes did not match the records, and were rebuilt.

@@ -247,6 +247,20 @@ async fn a_suspect_goes_with_its_record_and_not_because_other_nodes_claim_to_hav
 }
 
 #[tokio::test]
+async fn placement_hears_of_a_suspect_that_returns_after_the_repair_has_finished_without_it() {
+    for holder in [Holder::of_copy(&noise(SIZES[1], 1)).await, Holder::of_shard(&Coded::small().await, 0).await] {
+        for is_waived in [false, true] {
+            holder.rot(9).await;
+            let keeping = Vec::from_iter(is_waived.then_some((holder.block.hash, KeepingChange::Waive)));
+            holder.fixture.store.persist(Persist { keeping, ..Persist::default() }).await.await.unwrap().unwrap();
+            flip(&holder.file(), 9);
+            holder.suspect().check().await.unwrap();
+            assert_eq!(holder.fixture.store.space().late_returns, u64::from(is_waived));
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_suspect_of_an_overwritten_version_still_waits_for_its_successor() {
     let holder = Holder::of_copy(&noise(SIZES[0], 1)).await;
     holder.write(content(b"bytes that never arrive", None)).await;

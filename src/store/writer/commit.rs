@@ -91,6 +91,8 @@ pub(crate) struct Outcome {
     pub(crate) damaged: Vec<(ContentHash, Option<SuspectCause>)>,
     /// How many damaged payloads were replaced.
     pub(crate) replaced: u64,
+    /// How many suspects came back after the repair had finished without them.
+    pub(crate) late_returns: u64,
     /// Bytes of the small payloads that were written.
     pub(crate) inline_added: u64,
     /// Bytes of the small payloads and of the records that were removed.

@@ -267,6 +267,7 @@ impl Committer {
         self.shared.damages.count(|counts| {
             counts.payloads += outcome.damaged.len() as u64;
             counts.replaced += outcome.replaced;
+            counts.late_returns += outcome.late_returns;
         });
     }
 }

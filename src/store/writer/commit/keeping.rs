@@ -36,10 +36,7 @@ impl Batch<'_> {
                 self.candidates.insert(hash);
             }
             KeepingChange::Waive => {
-                // The mark keeps the block in the repair queue, so that a repaired suspect is handed off.
-                if !self.awaits_repair(hash)? {
-                    self.forget_damage(hash)?;
-                }
+                self.forget_damage(hash)?;
                 self.stop_awaiting(hash)?;
                 self.claimants(hash)?.iter().try_for_each(|(key, _)| self.release(key, hash))?;
             }

@@ -5,7 +5,6 @@
 //! 3. A suspect has the same claims as a payload that is here, and is collected by the same rule.
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::model::layout::SuspectCause;
 use redb::Error;
 
 use super::Batch;
@@ -74,6 +73,8 @@ impl Batch<'_> {
     pub(super) fn replace_suspect(&mut self, hash: ContentHash, location: Location) -> Result<(), Error> {
         let Some(suspect) = self.suspect(hash)? else { return Ok(()) };
         self.forget_suspect(hash);
+        let block = self.block_of_shard(hash)?.unwrap_or(hash);
+        self.outcome.late_returns += u64::from(!suspect.is_cache && !self.rows.has(tables::DAMAGED, &block.0)?);
         if suspect.size <= INLINE_MAX as u64 {
             inline::remove(&mut self.rows, hash)?;
         } else if let Some(serial) = suspect.object {
@@ -103,16 +104,6 @@ impl Batch<'_> {
             self.rows.remove(tables::UNOWNED, &hash.0);
         }
         Ok(())
-    }
-
-    /// Whether a piece of a block has failed a read or a check, and has not been repaired yet.
-    pub(super) fn awaits_repair(&self, block: ContentHash) -> Result<bool, Error> {
-        for hash in self.rows.possible_pieces(block)?.into_values() {
-            if self.suspect(hash)?.is_some_and(|suspect| suspect.cause != SuspectCause::Offline) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     pub(super) fn suspect(&self, hash: ContentHash) -> Result<Option<SuspectRow>, Error> {

@@ -90,7 +90,7 @@ impl Platter {
     pub(super) fn space(&self) -> Space {
         let (given, cached) = (self.space.unwrap_or(PLENTY), self.cache.iter().map(|hash| self.rows[hash]).sum::<u64>());
         let room = if self.is_short { 0 } else { given.saturating_sub(self.payload_bytes - cached + self.shard_bytes()) };
-        Space { given, room, has_cache: !self.cache.is_empty(), has_shards: !self.shards.is_empty() }
+        Space { given, room, has_cache: !self.cache.is_empty(), has_shards: !self.shards.is_empty(), ..Space::default() }
     }
 
     /// Whether a payload is here with the right bytes, and is not cache.
