@@ -188,7 +188,7 @@ impl FolderUpload<'_> {
     /// Whether a local file with that path would have been found.
     fn has_examined(&self, path: &str) -> bool {
         let is_hidden = !self.has_hidden && path.split('/').any(is_hidden_name);
-        let is_below_skipped = path.match_indices('/').any(|(end, _)| self.skipped.contains(&path[..end]));
+        let is_below_skipped = path.match_indices('/').any(|(end, _)| self.skipped.contains(path.split_at(end).0));
         !is_hidden && !is_below_skipped && !self.skipped.contains(path)
     }
 }

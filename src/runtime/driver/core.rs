@@ -27,7 +27,7 @@ type Look = Box<dyn FnOnce(&Node<Store>, Now) + Send>;
 /// A message to the core.
 pub(super) enum Message {
     /// A command, the generation of the store that it relies on, and where to send the reply.
-    Command(Command, Option<Generation>, oneshot::Sender<Reply>),
+    Command(Box<Command>, Option<Generation>, oneshot::Sender<Reply>),
     /// A function that reads the core.
     Look(Look),
     /// Asks how long the oldest unfinished disk write has taken.
@@ -164,6 +164,7 @@ impl Core {
         self.next_call += 1;
         match message {
             Message::Command(command, generation, reply) => {
+                let command = *command;
                 let call = ClientCall(self.next_call);
                 if generation.is_some_and(|generation| generation != self.generation) {
                     let fault = StoreError("a storage error interrupted the upload; upload the data again".to_owned());

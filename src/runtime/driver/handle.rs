@@ -94,7 +94,7 @@ impl Handle {
     }
 
     async fn command(&self, command: Command) -> Result<Reply, Stopped> {
-        self.ask(|reply| Message::Command(command, None, reply)).await
+        self.ask(|reply| Message::Command(Box::new(command), None, reply)).await
     }
 
     /// Whether the core knows no other live member.
@@ -181,7 +181,7 @@ impl Handle {
     /// its timeout. `generation` is the generation of the store in which the payload was stored here. In a later
     /// generation the write fails, because the payload may be missing.
     pub async fn write(&self, write: Write, generation: Option<Generation>) -> Result<Written, WriteError> {
-        match self.ask(|reply| Message::Command(Command::Write(write), generation, reply)).await {
+        match self.ask(|reply| Message::Command(Box::new(Command::Write(write)), generation, reply)).await {
             Ok(Reply::Write(result)) => result,
             Ok(_) | Err(Stopped) => Err(WriteError::Store(StoreError(Stopped.to_string()))),
         }
@@ -238,7 +238,7 @@ impl Handle {
     pub async fn want(&self, missing: Missing) -> impl Future<Output = Result<(), NoHolder>> + use<> {
         let (sender, reply) = oneshot::channel();
         // If the node has stopped, the reply fails.
-        drop(self.messages.send(Message::Command(Command::Want(missing), None, sender)).await);
+        drop(self.messages.send(Message::Command(Box::new(Command::Want(missing)), None, sender)).await);
         async { if let Ok(Reply::Want(result)) = reply.await { result } else { Err(NoHolder) } }
     }
 
