@@ -276,27 +276,49 @@ impl Import<'_> {
         let source = self.source.bucket(name).await?;
         let target = TargetBucket { client: &self.client, name };
         if mode != Mode::Compare {
-            // The earlier buckets may have taken hours, in which somebody may have created this one.
-            let here = imports(&self.client).await?;
-            let before = here.imports.get(name).cloned();
-            self.admit(&source, before.as_ref()).await?;
-            let is_dry_run = mode == Mode::DryRun;
-            let state = if is_dry_run {
-                before.unwrap_or_default()
-            } else {
-                self.check_existing(name, &here).await?;
-                self.begin(&target, before).await?
-            };
-            let merge =
-                Merge { import: self, source: &source, target: &target, existing: here.buckets.get(name).copied(), state, is_dry_run };
-            for what in Box::pin(merge.run()).await? {
-                self.on_lacking(mode, name, &what);
-            }
+            Box::pin(self.merge_settings(mode, &source, &target, findings)).await?;
         }
         let copier = Copier { source: &source, target: &target, bar: &self.bar };
         let result = Pass { import: self, copier, mode, findings, counts }.run().await;
         findings.lacking.borrow_mut().extend(source.lost_acls.take());
-        result
+        result?;
+        if mode == Mode::Compare && findings.awaits_comparison.get() {
+            Box::pin(self.merge_settings(mode, &source, &target, findings)).await?;
+        }
+        Ok(())
+    }
+
+    async fn merge_settings(
+        &self,
+        mode: Mode,
+        source: &SourceBucket<'_>,
+        target: &TargetBucket<'_>,
+        findings: &Findings,
+    ) -> Result<(), S3Error> {
+        let name = source.name;
+        // The earlier buckets may have taken hours, in which somebody may have created this one.
+        let here = imports(&self.client).await?;
+        let before = here.imports.get(name).cloned();
+        self.admit(source, before.as_ref()).await?;
+        let is_dry_run = mode == Mode::DryRun;
+        let state = if is_dry_run {
+            before.unwrap_or_default()
+        } else {
+            self.check_existing(name, &here).await?;
+            self.begin(target, before).await?
+        };
+        let existing = here.buckets.get(name).copied();
+        let are_copies_current = mode == Mode::Compare && findings.are_copies_current();
+        let merged = Box::pin(Merge { import: self, source, target, existing, state, is_dry_run, are_copies_current }.run()).await?;
+        if mode == Mode::Last && merged.awaits_comparison {
+            // The second merge reports what is lacking then.
+            findings.awaits_comparison.set(true);
+            return Ok(());
+        }
+        for what in merged.lacking {
+            self.on_lacking(mode, name, &what);
+        }
+        Ok(())
     }
 
     /// Fails if an import would begin in a bucket that is in use here, unless the user has agreed to that.

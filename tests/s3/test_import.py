@@ -188,6 +188,25 @@ class AnySource:
         self.run_import(1)
         self.assert_untouched("ours")
 
+    def test_a_new_policy_does_not_publish_a_copy_that_the_source_has_deleted(self):
+        self.put(self.old, "key")
+        self.put(self.old, "kept")
+        self.run_import(0)
+        self.old.delete_object(**self.at)
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "*"))
+        self.assertIn("could publish copies", self.run_import(1))
+        self.assertEqual(self.anonymous("key", "kept"), [401, 401])
+        self.put(self.old, "key", b"for everybody")
+        self.run_import(0)
+        self.assertEqual(self.anonymous("key", "kept"), [200, 200])
+
+    def test_private_acls_keep_counting_in_a_bucket_that_is_public_here(self):
+        self.make_source_ignore_acls()
+        self.a.output("bucket", "public", self.bucket)
+        self.assertIn("may rely on a private ACL", self.run_import(1, "--merge", self.bucket))
+        self.put(self.a.s3, "key", ACL="private")
+        self.assertEqual(self.anonymous("key"), [401])
+
     def test_private_objects_do_not_go_into_a_public_bucket_unasked(self):
         self.put(self.old, "key")
         self.a.output("bucket", "public", self.bucket)
@@ -248,6 +267,17 @@ class Import(AnySource, WithBucket):
         self.old.put_object_acl(**self.at, ACL="private")
         self.run_import(0)
         self.assertEqual(self.anonymous("pub/a", "key", "ours"), [401, 401, 200])
+
+    def test_a_followed_policy_waits_for_the_acls_that_the_source_has_closed(self):
+        self.put(self.old, "key")
+        self.put(self.old, "open")
+        following = self.follow()
+        self.old.put_object_acl(**self.at, ACL="private")
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "*"))
+        wait_until("a pass has seen the policy", lambda: "could publish copies" in following.log.read_text())
+        self.assertEqual(self.anonymous("key"), [401])
+        code, said = following.end()
+        self.assertEqual((code, self.anonymous("key", "open")), (0, [401, 200]), said)
 
     def test_a_version_whose_acl_is_refused_is_copied_as_private(self):
         self.enable_versions()

@@ -42,6 +42,17 @@ pub(super) struct Findings {
     pub(super) lacking: RefCell<BTreeSet<&'static str>>,
     /// Whether running the import again could copy more.
     pub(super) is_unfinished: Cell<bool>,
+    /// Whether the comparison has found a difference.
+    has_differences: Cell<bool>,
+    /// Whether the settings have to be merged again after the comparison.
+    pub(super) awaits_comparison: Cell<bool>,
+}
+
+impl Findings {
+    /// Whether no pass has found a copy that differs from the source, or may.
+    pub(super) fn are_copies_current(&self) -> bool {
+        self.failed.borrow().is_empty() && !self.is_unfinished.get() && !self.has_differences.get()
+    }
 }
 
 /// What a pass has seen and done, or would do.
@@ -101,7 +112,10 @@ impl Pass<'_> {
             let is_null_marker = |version: &ComparedVersion| version.etag.is_none() && version.identity.id == ObjectVersionId::Null;
             steps.retain(|step| !matches!(step, Step::Add(version) if is_null_marker(version) && held.iter().any(is_null_marker)));
             for step in steps {
-                self.findings.is_unfinished.update(|before| before || !matches!(step, Step::Remove(_)));
+                // A placeholder hides a live version, which lifecycle rules would take for an old one.
+                let may_stay = matches!(step, Step::Remove(version) if version.identity.id != placeholder_id());
+                self.findings.is_unfinished.update(|before| before || !may_stay);
+                self.findings.has_differences.set(true);
                 self.import.report(&self.path(key), &step.difference());
             }
         } else {

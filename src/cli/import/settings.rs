@@ -4,7 +4,8 @@
 //! setting only while it is still that.
 //!
 //! The source's settings were not chosen for objects that clients have written here. So a bucket with such objects gets
-//! only the settings that [`is_harmless`] allows.
+//! only the settings that [`is_harmless`] allows. Nor were they chosen for copies whose originals are deleted or private
+//! by now. So in a bucket with copies, a setting that could publish them waits until they match the source.
 
 use gossip_cdn_model::bucket::events::{EventKind, EventRule};
 use gossip_cdn_model::bucket::policy::Policy;
@@ -27,6 +28,15 @@ const EXCLUSIONS: [&str; 2] = ["ExcludedPrefixes", "ExcludeFolders"];
 /// The settings that publish or delete objects. The copy of one must not outlast its original.
 const HAZARDOUS: [&str; 2] = ["policy", "lifecycle"];
 const HAS_OWN_OBJECTS: &str = "the bucket has objects that were written here";
+const MAY_BE_OUTDATED: &str = "it could publish copies that the source has since deleted or made private";
+
+/// The result of a merge.
+pub(super) struct Merged {
+    /// What is not kept.
+    pub(super) lacking: Vec<String>,
+    /// Whether a setting only waits until the copies match the source.
+    pub(super) awaits_comparison: bool,
+}
 
 /// One merge of a bucket's settings.
 pub(super) struct Merge<'a> {
@@ -38,11 +48,13 @@ pub(super) struct Merge<'a> {
     pub(super) state: ImportState,
     /// Whether it only prints the changes.
     pub(super) is_dry_run: bool,
+    /// Whether a comparison has just found no difference between the copies and the source.
+    pub(super) are_copies_current: bool,
 }
 
 impl Merge<'_> {
-    /// Copies the settings. Returns what is not kept.
-    pub(super) async fn run(mut self) -> Result<Vec<String>, S3Error> {
+    /// Copies the settings.
+    pub(super) async fn run(mut self) -> Result<Merged, S3Error> {
         let Self { source, target, .. } = self;
         let mut lacking = Vec::new();
         if let Some(why) = obstacle_in(self.disable_acls().await)? {
@@ -53,6 +65,7 @@ impl Merge<'_> {
             ));
         }
         let mut lacks_block = false;
+        let mut awaits_comparison = false;
         for name in COPIED {
             let mut wanted = without_extensions(source.setting(name).await?, &mut lacking);
             if name == "policy" && !wanted.is_empty() {
@@ -72,6 +85,7 @@ impl Merge<'_> {
             if let Some(why) = obstacle_in(Box::pin(self.merge(name, &wanted)).await)? {
                 lacking.push(format!("its setting {name}, because {why}"));
                 lacks_block |= name == "publicAccessBlock";
+                awaits_comparison |= why == MAY_BE_OUTDATED;
             }
         }
         for name in UNSUPPORTED {
@@ -80,7 +94,7 @@ impl Merge<'_> {
         if is_public_acl(source.setting("acl").await?.as_bytes()) {
             lacking.push("its public ACL; see `gossip-cdn bucket public`".to_owned());
         }
-        Ok(lacking)
+        Ok(Merged { lacking, awaits_comparison })
     }
 
     /// Makes the bucket ignore ACLs if the source does. Returns the reason if it may not.
@@ -90,6 +104,11 @@ impl Merge<'_> {
         }
         if self.target.has_own_objects().await? {
             return Ok(Some(HAS_OWN_OBJECTS));
+        }
+        if let Some(bucket) = self.existing
+            && (bucket.is_served || has_own_setting(self.target, Some(&self.state), "policy").await?)
+        {
+            return Ok(Some("the bucket is public here, and uploads may rely on a private ACL"));
         }
         if !self.is_dry_run {
             self.target.ignore_acls().await?;
@@ -120,10 +139,9 @@ impl Merge<'_> {
             // The node only writes the same setting in another way.
             return Ok(None);
         }
-        let outcome = if is_harmless(name, wanted, held.is_some()) || !self.target.has_own_objects().await? {
-            self.write(name, wanted).await.map(|()| None)
-        } else {
-            Ok(Some(HAS_OWN_OBJECTS))
+        let outcome = match self.obstacle(name, wanted, held.is_some()).await? {
+            None => self.write(name, wanted).await.map(|()| None),
+            Some(why) => Ok(Some(why)),
         };
         let is_refused = outcome.as_ref().map_or_else(|error| !error.may_pass(), Option::is_some);
         if is_refused && held.is_some() && HAZARDOUS.contains(&name) {
@@ -131,6 +149,22 @@ impl Merge<'_> {
             self.write(name, "").await?;
         }
         outcome
+    }
+
+    /// Why the objects in the bucket forbid a change. `replaces` is true if the bucket has that setting.
+    async fn obstacle(&self, name: &str, wanted: &str, replaces: bool) -> Result<Option<&'static str>, S3Error> {
+        if is_harmless(name, wanted, replaces) {
+            return Ok(None);
+        }
+        if self.target.has_own_objects().await? {
+            return Ok(Some(HAS_OWN_OBJECTS));
+        }
+        let may_publish = name == "policy" || name == "publicAccessBlock" && replaces;
+        if !may_publish || self.are_copies_current || self.is_dry_run {
+            return Ok(None);
+        }
+        let page = self.target.page(&[]).await?;
+        Ok((!page.versions.is_empty() || page.next.is_some()).then_some(MAY_BE_OUTDATED))
     }
 
     /// Replaces a setting, or removes it if the document is empty.
@@ -181,21 +215,23 @@ pub(super) async fn conflict(
     bucket: ExistingBucket,
     state: Option<&ImportState>,
 ) -> Result<Option<String>, S3Error> {
-    let has_own = async |name: &str| {
-        let held = hash_of(&target.setting(name).await?);
-        Ok::<_, S3Error>(held.is_some() && held.as_ref() != state.and_then(|state| state.settings.get(name)))
-    };
     let mut reasons = Vec::new();
     if state.is_none() && target.has_own_objects().await? {
         reasons.push("it has objects, which would be mixed with the copies");
     }
-    if bucket.is_served || has_own("policy").await? {
+    if bucket.is_served || has_own_setting(target, state, "policy").await? {
         reasons.push("it is public or a site, which could publish the copies");
     }
-    if has_own("lifecycle").await? {
+    if has_own_setting(target, state, "lifecycle").await? {
         reasons.push("it has lifecycle rules, which could delete the copies");
     }
     Ok((!reasons.is_empty()).then(|| reasons.join("; ")))
+}
+
+/// Whether the bucket has that setting, and not from an import.
+async fn has_own_setting(target: &TargetBucket<'_>, state: Option<&ImportState>, name: &str) -> Result<bool, S3Error> {
+    let held = hash_of(&target.setting(name).await?);
+    Ok(held.is_some() && held.as_ref() != state.and_then(|state| state.settings.get(name)))
 }
 
 /// A webhook that rules for events name, and that this network does not have.
