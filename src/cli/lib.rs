@@ -115,7 +115,7 @@ pub enum ClientCommand {
     /// resumes an import that was interrupted. Lifecycle rules and events take effect when the import has ended.
     #[command(after_help = "Example: gossip-cdn import http://10.0.0.9:9000 --users iam.zip --follow")]
     Import(import::ImportArgs),
-    /// Keep the buckets, keys, sites and webhooks in a file
+    /// Keep the buckets, keys, sites and webhooks in a file, and set the host names of the APIs
     #[command(subcommand, after_help = "Example: gossip-cdn setup apply setup.toml --dry-run")]
     Setup(SetupCommand),
     /// Show the status of a node
@@ -124,9 +124,6 @@ pub enum ClientCommand {
     /// Issue, list and revoke access keys, and log in with one
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
-    /// Set the host names under which all nodes serve the APIs and the console
-    #[command(subcommand, after_help = "Example: gossip-cdn host add s3.example.org")]
-    Host(site::hosts::HostCommand),
     /// Create, list and revoke links that open a file or a folder without a key, or take uploads
     #[command(
         after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 24h\n         gossip-cdn share photos/2026 --upload 10GB --read"
@@ -167,6 +164,9 @@ pub enum SetupCommand {
     /// Print the buckets, keys, sites and webhooks as a file for `apply`; it has no secrets
     #[command(after_help = "Example: gossip-cdn setup export > setup.toml")]
     Export(setup::ExportArgs),
+    /// Set the host names under which all nodes serve the APIs and the console
+    #[command(subcommand, after_help = "Example: gossip-cdn setup host add s3.example.org")]
+    Host(site::hosts::HostCommand),
 }
 
 /// The subcommands of `message`.
@@ -275,7 +275,6 @@ pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
         ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
         ClientCommand::Site(command) => site::run(&screen, command).await,
-        ClientCommand::Host(command) => site::hosts::run(&screen, command).await,
         ClientCommand::Traffic(arguments) => site::traffic::run(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Versions(arguments)) => files::inspect::versions(&screen, arguments).await,
         ClientCommand::Data(DataCommand::Holders(arguments)) => files::inspect::holders(&screen, arguments).await,
@@ -288,6 +287,7 @@ pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
         ClientCommand::Setup(SetupCommand::Apply(arguments)) => setup::apply(&screen, arguments).await,
         ClientCommand::Setup(SetupCommand::Export(arguments)) => setup::export(&screen, arguments).await,
+        ClientCommand::Setup(SetupCommand::Host(command)) => site::hosts::run(&screen, command).await,
         ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Ready(arguments)) => network::ready(arguments).await,

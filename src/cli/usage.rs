@@ -19,18 +19,19 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Servers", &["demo", "node", "bootstrap"]),
     ("Files", &["put", "get", "ls", "cp", "mv", "rm", "du", "share"]),
     ("Web sites and caches", &["publish", "site", "traffic"]),
-    ("Setup", &["bucket", "key", "host", "import", "setup"]),
+    ("Setup", &["bucket", "key", "import", "setup"]),
     ("Operation", &["doctor", "status", "member", "disk", "data", "backup", "restore"]),
     ("Other commands", &["message", "completions"]),
 ];
 
 /// The unlisted short forms, and the commands that they stand for.
-const SHORT_FORMS: [(&str, [&str; 2]); 29] = [
+const SHORT_FORMS: [(&str, [&str; 2]); 30] = [
     ("unshare", ["share", "revoke"]),
     ("login", ["key", "login"]),
     ("logout", ["key", "logout"]),
     ("apply", ["setup", "apply"]),
     ("export", ["setup", "export"]),
+    ("host", ["setup", "host"]),
     ("webhook", ["bucket", "webhook"]),
     ("purge", ["site", "purge"]),
     ("tail", ["site", "tail"]),

@@ -14,13 +14,13 @@ use crate::{Connection, Outcome};
 #[derive(Debug, Subcommand)]
 pub enum HostCommand {
     /// List the names of the API, and the undeclared names that clients have used with a key
-    #[command(after_help = "Example: gossip-cdn host ls")]
+    #[command(after_help = "Example: gossip-cdn setup host ls")]
     Ls(Connection),
     /// Declare names for all nodes; S3 clients may then also use BUCKET.NAME
-    #[command(after_help = "Example: gossip-cdn host add s3.example.org")]
+    #[command(after_help = "Example: gossip-cdn setup host add s3.example.org")]
     Add(HostArgs),
     /// Give up names; nodes that have a site then refuse all requests under them
-    #[command(after_help = "Example: gossip-cdn host rm old.example.org")]
+    #[command(after_help = "Example: gossip-cdn setup host rm old.example.org")]
     Rm(HostArgs),
 }
 
