@@ -33,7 +33,7 @@
 //! | `suspects` | pieces that failed a read or a check: how they are kept, read, checked again and repaired |
 //! | `space` | the storage limit, and what happens when the disk is full |
 //! | `remote` | the remote tier: offloading payload files to an object store |
-//! | `queries`, `copies` | what the protocol core reads |
+//! | `queries` | what the protocol core reads |
 //! | `log` | the log of messages and ordered writes, and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
 //! | `bucket_usage` | the number of objects and bytes in each bucket |
@@ -42,7 +42,6 @@
 
 mod backup;
 mod bucket_usage;
-mod copies;
 mod database;
 mod disks;
 #[cfg(test)]

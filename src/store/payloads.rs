@@ -10,6 +10,7 @@
 
 mod buffers;
 pub(super) mod checksums;
+mod copies;
 pub(super) mod covered;
 pub(super) mod damage;
 pub(super) mod file_reader;
