@@ -88,9 +88,15 @@ fn a_stranger_cannot_write_a_long_line_to_the_log() {
         let log = tempfile::NamedTempFile::new().unwrap();
         let flags = ["--closed", "--log", "info", "--log-format", format].map(str::to_owned).into();
         let node = Node::start_with(Start { flags, log: Some(log.path().to_owned()), ..Start::default() });
-        for (method, path, host) in
-            [("GET", &*long, "localhost"), (&long, "", "localhost"), ("GET", "", &long), ("GET", "last", "localhost")]
-        {
+        // A target beyond 16 KiB is refused before it reaches the log.
+        let accepted = "A".repeat(16_000);
+        for (method, path, host) in [
+            ("GET", &*long, "localhost"),
+            ("GET", &accepted, "localhost"),
+            (&long, "", "localhost"),
+            ("GET", "", &long),
+            ("GET", "last", "localhost"),
+        ] {
             send_raw(
                 node.server.authority(),
                 format!("{method} /app/{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").as_bytes(),
