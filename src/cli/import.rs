@@ -141,12 +141,16 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
         reported: Cell::new(0),
     };
     // These are the questions for the user, which come before any change.
-    for name in import.bucket_names().await? {
+    let names = import.bucket_names().await?;
+    if let Some(other) = import.merged.iter().find(|name| !names.contains(name)) {
+        return Err(CommandError::Usage(format!("--merge names {}, which is not among the buckets to import", printable(other))));
+    }
+    for name in names {
         let bucket =
             import.source.bucket(&name).await.map_err(|error| CommandError::Failed(format!("{}: {}", printable(&name), error.text)))?;
         match import.check_existing(&name, &here).await {
             // The rest of the dry run shows what the merge would do.
-            Err(CommandError::Usage(why)) if dry_run => import.report(&name, &why),
+            Err(CommandError::Usage(why)) if dry_run => import.report(&name, &format!("the import would not start, because {why}")),
             checked => checked?,
         }
         import.admit(&bucket, here.imports.get(&name)).await?;

@@ -173,6 +173,7 @@ class AnySource:
         self.put(self.old, "theirs")
         self.assertIn("--merge", self.run_import(1, "--dry-run"))
         self.assertIn("it has objects", self.run_import(2, "--yes"))
+        self.assertIn("not among", self.run_import(2, "--merge", "mistyped"))
         self.assertEqual(self.keys(), ["ours"])
         self.assertNotIn(self.bucket, self.a.ask("GET", "/-/imports")["imports"])
         self.assertRegex(self.run_import(1, "--merge", self.bucket), "setting policy.*\n.*setting lifecycle")
