@@ -38,8 +38,8 @@ pub struct CopyArgs {
     /// Take all files in a folder; they keep their paths below it
     #[arg(short, long)]
     recursive: bool,
-    /// With -r: put the folder's files directly into the destination, even if that exists. Use it to resume a command
-    /// that was interrupted
+    /// With -r: put the folder's files directly into the destination, even if that exists. An interrupted command
+    /// needs it to resume only if it gave the folder a new name
     #[arg(short = 'T', long, requires = "recursive")]
     merge: bool,
     /// Replace files that have other content

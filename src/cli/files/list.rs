@@ -49,7 +49,7 @@ struct Selection {
     /// List deleted blobs instead, newest first
     #[arg(long, conflicts_with_all = ["name", "order"])]
     deleted: bool,
-    /// List all blobs and bucket objects whose content is on no live node
+    /// List all blobs and bucket objects that are lost, damaged or unavailable
     #[arg(long, conflicts_with_all = ["name", "order", "deleted", "limit", "after"])]
     lost: bool,
     /// List all blobs and bucket objects that have too few copies, or none

@@ -146,8 +146,8 @@ impl Denial {
             Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
             Self::NeedsAdminKey => forbidden(
                 "right",
-                "Only the admin key in the node's data folder can add or remove nodes, change where copies are kept, recover, or \
-                 download secrets and backups. Run the command on the node's machine, as the user that runs the node.",
+                "Only the admin key in the node's data folder can add or remove nodes, change where copies are kept, recover, confirm \
+                 the time, or download secrets and backups. Run the command on the node's machine, as the user that runs the node.",
             ),
             Self::Session => forbidden("right", "A session cannot begin another one. Sign in again with your access key."),
             Self::Throttled => (

@@ -53,7 +53,8 @@ impl Service {
         drop(found);
         if self.health.checker.safety(blob, version, payload.clone()).await? != Some(Safety::Lost) {
             let why = "This file is not known to be lost: a node has its content, a part of it, or may have it. Bring back the disks \
-                       that are offline and the nodes that are down, or run `gossip-cdn member forget ID` if they are gone for good.";
+                       that are offline and the nodes that are down, or run `gossip-cdn member forget ID` if they are gone for good. \
+                       If its copies are damaged, upload the same content again.";
             return Err(Error::Conflict("not-lost", why.to_owned()));
         }
         let place = |payload: &Payload| payload.object().map(|object| (object.bucket.clone(), object.key.clone()));

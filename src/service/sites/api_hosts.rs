@@ -135,7 +135,8 @@ impl Service {
         }
         for site in self.sites.all() {
             if let Some(domain) = site.settings.names().find(|domain| covers(domain, name) || is_below(domain, name)) {
-                let why = format!("{name} would take {domain} from the site {}. Choose another name, or remove it there first.", site.name);
+                let why =
+                    format!("The site {} has {domain}, so the API cannot have {name}. Choose another name, or change the site.", site.name);
                 return Err(Error::Conflict("domain-taken", why));
             }
         }
