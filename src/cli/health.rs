@@ -6,6 +6,7 @@ pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub(crate) mod time;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use gossip_cdn_schema::health::{AtRiskPage, HealthResponse};
@@ -80,6 +81,19 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
         health = client.json("/-/health").await?;
     }
     Ok(health)
+}
+
+/// The ids of the files that have no intact copy. They are listed only if the node's last count has found any.
+pub(crate) async fn unreadable_files(client: &Client) -> Result<BTreeSet<String>, CommandError> {
+    let health: HealthResponse = client.json("/-/health").await?;
+    let mut ids = BTreeSet::new();
+    if health.files.is_some_and(|files| files.lost + files.damaged + files.unavailable > 0) {
+        let mut pages = FilePages::new(client, Listing::Lost);
+        while let Some(page) = pages.next_page().await? {
+            ids.extend(page.blobs.into_iter().map(|blob| blob.id));
+        }
+    }
+    Ok(ids)
 }
 
 /// Prints the files: as rows, or as JSON with one page per line. Returns their number.

@@ -368,12 +368,15 @@ pub fn explain(status: StatusCode, body: &[u8]) -> String {
     detail.or(title).map_or_else(|| format!("the node answered {status}"), |text| printable(&text))
 }
 
-/// How long a busy node asks us to wait, if this answer says so.
+/// How long a busy node asks us to wait, if this answer says so. An outage of more than 30 s is not worth the wait.
 pub fn busy(response: &ClientResponse) -> Option<Duration> {
     if !matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
         return None;
     }
-    let seconds = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
+    let seconds: u64 = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE && seconds > PAUSE_MAX.as_secs() {
+        return None;
+    }
     Some(Duration::from_secs(seconds).clamp(Duration::from_millis(200), PAUSE_MAX))
 }
 

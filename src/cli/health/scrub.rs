@@ -28,6 +28,9 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let client = connection.admin().await?;
     client.success(client.write(Method::POST, "/scrub").send()).await?;
     let mut status = ended(screen, &client).await?;
+    if status.damage.missing > 0 {
+        screen.note(&format!("waiting up to {REPLACED_WITHIN} s for the repair of damaged payloads"));
+    }
     for _ in 0..REPLACED_WITHIN {
         if status.damage.missing == 0 {
             break;
@@ -41,10 +44,12 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let missing = status.damage.missing;
     let records = status.scrub.records_bad;
     if missing > 0 {
-        tally.add(CommandError::Failed(format!("{missing} payloads are damaged, and no other node has sent a good copy yet")));
+        let why = format!("damaged payloads that are not repaired yet, also from before this scrub: {missing}; see `gossip-cdn doctor`");
+        tally.go_on(screen, Err(CommandError::Failed(why)))?;
     }
     if records > 0 {
-        tally.add(CommandError::Failed(format!("{records} metadata records are damaged: restart the node to repair them")));
+        let why = format!("{records} metadata records are damaged: restart the node to repair them");
+        tally.go_on(screen, Err(CommandError::Failed(why)))?;
     }
     Ok(tally)
 }

@@ -1,7 +1,8 @@
 //! Uploads files into a bucket (`put --to`), skipping the files that have not changed.
 //!
 //! 1. Files keep their relative paths: `put site/ --to www/v2` stores `site/css/a.css` under the key `v2/css/a.css`.
-//! 2. A file is skipped if the object under its key already has the same size and hash, unless `--copies` is given.
+//! 2. A file is skipped if the object under its key already has the same size and hash, unless `--copies` is given, or
+//!    the object is known to have no intact copy.
 //! 3. Pages are sent after all other files, and `--delete` deletes last. So no page of a live site names a file that is
 //!    not there yet.
 //! 4. The first error stops the command. Running it again uploads the remaining files.
@@ -26,6 +27,7 @@ use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::files::announce;
 use crate::files::deletion::{Consent, Deletion};
+use crate::health::unreadable_files;
 use crate::screen::{Screen, printable};
 
 /// The files that a bucket has already, by their paths in the folder.
@@ -151,6 +153,11 @@ impl FolderUpload<'_> {
                     present.insert(path.to_owned(), object);
                 }
             }
+        }
+        if !present.is_empty() {
+            // A key for one bucket may not ask that.
+            let unreadable = unreadable_files(client).await.unwrap_or_default();
+            present.retain(|_, object| !unreadable.contains(&object.id));
         }
         Ok(present)
     }

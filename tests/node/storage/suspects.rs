@@ -101,3 +101,19 @@ fn the_only_copy_of_a_file_serves_every_good_group_and_is_not_called_lost() {
     eventually("the copy counts again", || is_intact(&node));
     assert!(node.get(&path).body == bytes);
 }
+
+#[test]
+fn the_command_line_names_the_damage_and_repairs_it_with_an_unchanged_file() {
+    let node = Node::alone();
+    let folder = tempfile::tempdir().unwrap();
+    let bytes = noise(500_000, 1);
+    std::fs::write(folder.path().join("file"), &bytes).unwrap();
+    let put = ["put", folder.path().to_str().unwrap(), "--to", "app"];
+    cli::run(cli::at(&node), &put).expect(0);
+    flip(&payload_file(&node), 9);
+    scrub(&node);
+    eventually("it counts as damaged", || node.get("/-/health?fresh").json()["files"]["damaged"] == 1);
+    assert!(cli::run(cli::at(&node), &["get", "app/file", "-o", "-"]).expect(1).err.contains("damaged in all its copies"));
+    cli::run(cli::at(&node), &put).expect(0);
+    assert!(node.get("/app/file").body == bytes && is_intact(&node));
+}
