@@ -113,7 +113,7 @@ fn the_command_line_names_the_damage_and_repairs_it_with_an_unchanged_file() {
     flip(&payload_file(&node), 9);
     scrub(&node);
     eventually("it counts as damaged", || node.get("/-/health?fresh").json()["files"]["damaged"] == 1);
-    assert!(cli::run(cli::at(&node), &["get", "app/file", "-o", "-"]).expect(1).err.contains("damaged in all its copies"));
+    assert!(cli::run(cli::at(&node), &["get", "app/file", "-o", "-"]).expect(1).said.contains("damaged in all its copies"));
     cli::run(cli::at(&node), &put).expect(0);
     assert!(node.get("/app/file").body == bytes && is_intact(&node));
 }
