@@ -40,19 +40,22 @@ def payload_files(disk):
 
 
 class Removals:
-    """Follows the payload files on some disks with inotify."""
+    """Follows the payload files on some disks with inotify. The files with those `names` must stay."""
 
-    def __init__(self, disks):
+    def __init__(self, disks, names):
         libc = ctypes.CDLL(None)
         self._events = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         # For the name of each file, the watches of the folders that have it.
         self._holders = defaultdict(set)
+        self._shelves = {}
         for shelf in (shelf for disk in disks for shelf in disk.folder.glob("*/payloads/*")):
             watch = libc.inotify_add_watch(self._events, bytes(shelf), IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE)
             expect(watch >= 0, f"cannot watch {shelf}")
+            self._shelves[watch] = shelf
             for file in shelf.glob("?" * 64):
                 self._holders[file.name].add(watch)
-        self._needed = {name: len(holders) for name, holders in self._holders.items()}
+        self._needed = {name: len(holders) for name, holders in self._holders.items() if name in names}
+        self._history = defaultdict(list)
         expect(self._needed, "there are no files to watch")
 
     def check(self):
@@ -69,7 +72,9 @@ class Removals:
             self._holders[name].add(watch)
         else:
             self._holders[name].discard(watch)
-        expect(len(self._holders[name]) >= self._needed.get(name, 0), f"the piece {name} was removed before it was replaced")
+        self._history[name].append(f"{'came to' if mask & IN_MOVED_TO else 'left'} {self._shelves[watch]}")
+        needed = self._needed.get(name, 0)
+        expect(len(self._holders[name]) >= needed, f"{name} was on {needed} disks, and is on fewer now: {self._history[name]}")
 
 
 class Run:
@@ -77,6 +82,7 @@ class Run:
         self.cluster = cluster
         self.disks = disks
         self.tally = Counter()
+        self.pieces = set()
         self.objects = {f"object{number}": random.randbytes(size) for number, size in enumerate(SIZES)}
         client = cluster.nodes[0].client()
         for key, body in self.objects.items():
@@ -94,8 +100,15 @@ class Run:
             node.start()
             wait_until("the node is back", self.cluster.is_whole)
         self.cluster.await_repair()
+        self.pieces = {file.name for disk in self.disks.values() for file in payload_files(disk) if self.is_piece(file)}
         for disk in self.disks.values():
             disk.drop_page_cache()
+
+    def is_piece(self, file):
+        """Whether a file is a shard, or the copy of an object. The bytes of an upload that has failed are neither."""
+        with contextlib.suppress(FileNotFoundError):
+            content = file.read_bytes()
+            return content.endswith(b"gcshard1") or content in self.objects.values()
 
     def read(self, node):
         key = random.choice(list(self.objects))
@@ -164,7 +177,7 @@ class Run:
         ids = [node.status()["id"] for node in self.cluster.nodes]
         admin_keys = {node: ":".join(node.admin_key()) for node in self.cluster.nodes}
         self.empty_caches()
-        removals = Removals(self.disks.values())
+        removals = Removals(self.disks.values(), self.pieces)
         self.fail_reads(victims, True)
         with self.load(admin_keys):
             began = now()
@@ -185,7 +198,7 @@ class Run:
         replaced.destroy()
         for folder in self.disks[replaced].folder.glob("gossip-cdn-*"):
             shutil.rmtree(folder)
-        removals = Removals(self.disks.values())
+        removals = Removals(self.disks.values(), self.pieces)
         self.fail_reads([victim], True)
         replaced.start()
         wait_until("the failing disk is read", lambda: self.disks[victim].failed_reads)
