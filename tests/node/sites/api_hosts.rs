@@ -73,7 +73,7 @@ fn the_api_and_the_sites_do_not_take_each_others_names() {
     let node = Node::locked();
     node.apply_site("www", "domains = ['www.example.net', '*.try.example.net']\nredirect_from = ['example.com']");
     for name in ["WWW.example.net.", "example.net", "try.example.net", "a.try.example.net", "example.com"] {
-        assert!(admin(&node, &["host", "add", API, name]).expect(4).said.contains("the site www"), "{name}");
+        assert!(admin(&node, &["host", "add", API, name]).expect(4).said.contains("The site www has"), "{name}");
     }
     for name in ["*.example.org", "s3.example.org:7701", "http://s3.example.org", ""] {
         assert!(admin(&node, &["host", "add", name]).said.contains("not a host name"), "{name}");
