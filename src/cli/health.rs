@@ -70,7 +70,7 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
     let mut health: HealthResponse = client.json("/-/health?fresh").await?;
     while health.counting && began.elapsed() < MAX_WAIT {
         if began.elapsed() >= BRIEF_WAIT {
-            if health.partial && health.files.is_some_and(|files| files.lost + files.damaged + files.unavailable > 0) {
+            if health.partial && health.files.is_some_and(|files| files.unreadable() > 0) {
                 break;
             }
             if !std::mem::replace(&mut has_announced, true) {
@@ -87,7 +87,7 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
 pub(crate) async fn unreadable_files(client: &Client) -> Result<BTreeSet<String>, CommandError> {
     let health: HealthResponse = client.json("/-/health").await?;
     let mut ids = BTreeSet::new();
-    if health.files.is_some_and(|files| files.lost + files.damaged + files.unavailable > 0) {
+    if health.files.is_some_and(|files| files.unreadable() > 0) {
         let mut pages = FilePages::new(client, Listing::Lost);
         while let Some(page) = pages.next_page().await? {
             ids.extend(page.blobs.into_iter().map(|blob| blob.id));

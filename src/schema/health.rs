@@ -84,6 +84,11 @@ impl Storage {
 }
 
 impl FileCounts {
+    /// The number of files that are lost, damaged or unavailable.
+    pub fn unreadable(&self) -> u64 {
+        self.lost + self.damaged + self.unavailable
+    }
+
     /// Whether there are more files in the worst state in which the two differ. New files do not count.
     pub fn is_worse_than(&self, other: &Self) -> bool {
         (self.lost, self.damaged, self.unavailable, self.under_replicated)
@@ -92,7 +97,7 @@ impl FileCounts {
 
     /// The counts in one sentence, the worst state first.
     pub fn summary(&self) -> String {
-        let total = self.replicated + self.copying + self.under_replicated + self.unavailable + self.damaged + self.lost;
+        let total = self.replicated + self.copying + self.under_replicated + self.unreadable();
         let states = [
             (self.lost, "is lost", "are lost"),
             (self.damaged, "is damaged", "are damaged"),

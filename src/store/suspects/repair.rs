@@ -153,7 +153,8 @@ impl Suspect {
     async fn write(&self, begin: fn(&Self) -> io::Result<Replacement>, read: &impl AsyncFn(u64) -> io::Result<Stripe>) -> io::Result<()> {
         let (block, piece) = self.piece().map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         let suspect = self.clone();
-        let mut replacement = spawn_blocking(move || begin(&suspect)).await??;
+        let is_inline = self.row.size <= INLINE_MAX as u64;
+        let mut replacement = if is_inline { Replacement::Memory(Vec::new()) } else { spawn_blocking(move || begin(&suspect)).await?? };
         for number in Stripe::covering(&(0..block.size)) {
             let stripe = read(number).await?;
             let shared = Arc::clone(&self.shared);
@@ -164,16 +165,10 @@ impl Suspect {
     }
 
     fn begin_beside(&self) -> io::Result<Replacement> {
-        if self.row.size <= INLINE_MAX as u64 {
-            return Ok(Replacement::Memory(Vec::new()));
-        }
         Ok(Replacement::NewFile(Box::new(Spill::new(&self.shared, self.row.size)?)))
     }
 
     fn begin_in_place(&self) -> io::Result<Replacement> {
-        if self.row.size <= INLINE_MAX as u64 {
-            return Ok(Replacement::Memory(Vec::new()));
-        }
         let disk = self.shared.online_disk(self.row.location.disk).ok_or(io::ErrorKind::ResourceBusy)?;
         Ok(Replacement::InPlace(disk.open_for_repair(self.hash, self.row.size)?, 0))
     }
