@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use gossip_cdn_schema::buckets::{Consistency, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::site::Series;
 
 use super::{AT_ONCE, Amount};
 use crate::bucket::KeyRef;
@@ -58,8 +59,14 @@ impl Deletion {
     ) -> Result<Self, CommandError> {
         let is_dry_run = consent == Consent::DryRun;
         let mut deletion = Self { folder: folder.clone(), files: Vec::new(), is_strong: true, keeps_versions: false, is_dry_run };
+        let head = Series::Releases.head();
         let mut pages = folder.pages(true);
         while let Some(page) = pages.next(client).await? {
+            // The node would refuse only the head, after the files of the live release are gone.
+            if page.read.bucket.site && page.read.objects.iter().any(|file| file.key == head) {
+                let why = format!("nothing was deleted: {folder} has the live release of a site; run `gossip-cdn site rm` first");
+                return Err(CommandError::Conflict(printable(&why)));
+            }
             deletion.is_strong = page.read.bucket.consistency == Consistency::Strong;
             deletion.keeps_versions = page.read.bucket.keep_versions != "off";
             deletion.files.extend(page.read.objects.into_iter().filter(|file| selected(&file.key)));

@@ -12,6 +12,7 @@ use gossip_cdn_protocol::model::condition::{Change, Precondition};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, NetworkTime, Version};
+use gossip_cdn_schema::site::Series;
 use gossip_cdn_store::Generation;
 
 use super::Buckets;
@@ -76,17 +77,29 @@ impl Buckets {
 
     /// Deletes the object with that GUID.
     pub async fn delete(&self, author: &Principal, bucket: &str, blob: BlobId, options: &WriteOptions) -> Result<Written, Error> {
-        if blob == self.id(bucket, "") {
-            let why =
-                "This GUID names the settings of a bucket, with its site and its locks. To remove the bucket, use `gossip-cdn bucket rm`.";
-            return Err(Error::BucketState(why.to_owned()));
-        }
+        self.check_holds_no_settings(bucket, blob)?;
         let write = Write { bucket: Some(bucket.to_owned()), ..options.write(Some(blob), Change::Delete) };
         let result = self.write(author, bucket, &RequiredBucket::Existing, &write, None).await;
         if matches!(result, Ok(_) | Err(Error::Deleted(_))) {
             self.make_visible(bucket, blob, options).await;
         }
         result
+    }
+
+    /// Fails if deleting that record would take settings from a bucket, or passwords from its site.
+    fn check_holds_no_settings(&self, bucket: &str, blob: BlobId) -> Result<(), Error> {
+        if blob == self.id(bucket, "") {
+            let why =
+                "This GUID names the settings of a bucket, with its site and its locks. To remove the bucket, use `gossip-cdn bucket rm`.";
+            return Err(Error::BucketState(why.to_owned()));
+        }
+        let is_head = blob == self.id(bucket, &Series::Releases.head());
+        if is_head && self.bucket(bucket)?.and_then(|bucket| bucket.config.site).is_some_and(|site| site.uses_releases()) {
+            return Err(Error::BucketState(format!(
+                "Deleting this object would end the site's live release, and lift its passwords. Run `gossip-cdn site rm {bucket}` first."
+            )));
+        }
+        Ok(())
     }
 
     /// Waits for the winner of a key as an upload does, for a repeated request whose earlier attempt wrote it. Returns

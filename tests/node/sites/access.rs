@@ -185,6 +185,19 @@ fn a_change_of_the_site_does_not_lift_the_passwords_of_its_release() {
 }
 
 #[test]
+fn a_delete_of_its_head_does_not_lift_the_passwords_of_a_release() {
+    let origin = Origin::start(|_, wire| wire.respond(200, "", "page"));
+    let (node, _) = with_guarded_origin(&origin);
+    let by_guid = format!("/blobs/{}", node.guid_of("/site/-/head"));
+    for path in ["/site/-/head", "/site/-/head?x-id=DeleteObject", &by_guid] {
+        assert_eq!(node.ask(ROOT, "DELETE", path).status, 409, "{path}");
+    }
+    assert_eq!(visit(&node, "/api/staff/new").status, 401);
+    admin(&node, &["site", "rm", "site"]).expect(0);
+    admin(&node, &["bucket", "rm", "-r", "site"]).expect(0);
+}
+
+#[test]
 fn a_header_that_names_another_path_or_host_gets_past_no_guard_and_no_route() {
     let origin = Origin::start(|seen, wire| wire.respond(200, "", seen.header("x-original-url") + &seen.header("x-host")));
     let (node, _) = with_guarded_origin(&origin);

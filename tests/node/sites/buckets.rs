@@ -36,7 +36,7 @@ fn a_command_for_the_bucket_leaves_the_site_and_its_files_alone() {
     let node = Node::locked();
     Folder::with(&[("index.html", "live")]).publish(&node, &[]).expect(0);
     let files = node.read("/-/buckets/site").json();
-    for command in [&["bucket", "rm", "-r", "site"][..], &["bucket", "rm", "site"], &["bucket", "private", "site"]] {
+    for command in [&["bucket", "rm", "-r", "site"][..], &["bucket", "rm", "site"], &["bucket", "private", "site"], &["rm", "-r", "site"]] {
         assert!(admin(&node, command).expect(4).said.contains("site rm"), "{command:?}");
     }
     assert_eq!(node.read("/-/buckets/site").json(), files);
