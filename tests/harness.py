@@ -205,7 +205,7 @@ class Node:
         return json.loads(self.request(method, path, body).body or "null")
 
     def status(self):
-        return self.ask("GET", "/status")
+        return self.ask("GET", "/-/status")
 
     def metric(self, name):
         """The value of a metric without labels. `name` lacks the prefix `gossip_cdn_`."""

@@ -20,7 +20,7 @@ let states = new Map();
 
 const refresh = inTurn(async () => {
   try {
-    const { nodes, exchanges } = await read('/network');
+    const { nodes, exchanges } = await read('/-/network');
     withExchanges(nodes, exchanges);
     const sets = compare(nodes);
     const counted = (state) => `${nodes.filter((node) => node.state === state).length}`;
@@ -38,7 +38,7 @@ place.replaceChildren(h('h1', null, texts.title), h('p', { className: 'lead' }, 
   h('section', { className: 'card' }, h('h2', null, texts.table), table));
 whileUnreachable(general.offlineMap);
 const soon = calmly(refresh);
-follow('/events', {
+follow('/-/events', {
   member: soon,
   exchanges: ({ from, to }) => {
     for (const other of to) setTimeout(() => map.pulse(from, other, 'exchange'), Math.random() * REPORT);

@@ -111,7 +111,7 @@ function start(reason) {
 async function poll() {
   if (document.hidden || !isSignedIn) return;
   try {
-    const status = await read(may('read') ? '/status' : '/-/whoami');
+    const status = await read(may('read') ? '/-/status' : '/-/whoami');
     TABS.get('conflicts').hidden = !status.conflicts;
     show(TABS.get('conflicts'), icon('warning'), conflicts.title, h('span', { className: 'badge' }, count(status.conflicts ?? 0)));
     exposed.hidden = !status.exposed;

@@ -1,5 +1,5 @@
 //! The server-sent events that report membership changes and gossip activity to the web page. Events carry only
-//! changes; `/network` returns the full state.
+//! changes; `/-/network` returns the full state.
 
 use std::collections::BTreeSet;
 

@@ -54,7 +54,7 @@ const SWEEP: Duration = Duration::from_secs(1);
 
 /// For who looks for blobs here.
 const HINT: &str =
-    "This is a bootstrap node: it only introduces nodes to each other. Request blobs from one of the nodes that GET /network lists.";
+    "This is a bootstrap node: it only introduces nodes to each other. Request blobs from one of the nodes that GET /-/network lists.";
 
 /// The settings of a bootstrap node. The field comments are the command-line help.
 #[derive(Debug, Clone, Args)]

@@ -20,7 +20,7 @@ pub const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "network/map.js" "network/marks.js" "network/members.js"));
 
 const FOOT: &str =
-    "<a href=\"/network\">Network</a><a href=\"/members\">Members</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
+    "<a href=\"/-/network\">Network</a><a href=\"/-/members\">Members</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 
 /// Answers with the page for `map`.
 pub fn respond(cluster: &str, map: &Map) -> HttpResponse {
@@ -47,7 +47,7 @@ fn table(nodes: &[NodeView]) -> String {
     let rows: String = nodes.iter().take(ROWS).map(row).collect();
     let rest = match nodes.len().checked_sub(ROWS) {
         None | Some(0) => String::new(),
-        Some(more) => format!("<p>And {more} more: see <a href=\"/network\">network</a>.</p>\n"),
+        Some(more) => format!("<p>And {more} more: see <a href=\"/-/network\">network</a>.</p>\n"),
     };
     format!(
         "<div class=\"card scroll\" tabindex=\"0\" role=\"group\" aria-label=\"Members\">\n<table>\n<caption>Members</caption>\n<thead><tr><th scope=\"col\">State</th><th scope=\"col\">Address</th>\

@@ -180,14 +180,14 @@ pub async fn invitation(context: Data<Context>) -> Result<HttpResponse, Problem>
 
 /// Lists the members of the network.
 #[utoipa::path(tag = "network", responses((status = 200, description = "All members", body = Members)))]
-#[get("/members")]
+#[get("/-/members")]
 pub async fn members(context: Data<Context>) -> Json<Members> {
     Json(views::members(&context.network.shown()))
 }
 
 /// Returns a map of the network: the nodes, their storage statistics, and their recent gossip exchanges.
 #[utoipa::path(tag = "network", responses((status = 200, description = "The map of the network", body = Map)))]
-#[get("/network")]
+#[get("/-/network")]
 pub async fn network_map(context: Data<Context>) -> Json<Map> {
     Json(views::map(&context.network.shown()))
 }
@@ -196,7 +196,7 @@ pub async fn network_map(context: Data<Context>) -> Json<Map> {
 #[utoipa::path(tag = "network", responses((status = 200, body = Change, content_type = "text/event-stream",
     description = "Server-sent events of the types `member` and `exchanges`, with JSON data. A client that falls 4096 events \
         behind or reads nothing for ten seconds receives a `dropped` event with the reason, and the stream ends.")))]
-#[get("/events")]
+#[get("/-/events")]
 pub async fn events(context: Data<Context>) -> HttpResponse {
     context.streams.open(context.network.changes())
 }

@@ -1,4 +1,4 @@
-//! Builds the JSON responses of `GET /members` and `GET /network` from the member registry.
+//! Builds the JSON responses of `GET /-/members` and `GET /-/network` from the member registry.
 
 use std::collections::BTreeSet;
 

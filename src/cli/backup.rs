@@ -104,7 +104,7 @@ async fn to_folder(screen: &Screen, arguments: BackupArgs) -> Outcome {
         return Err(CommandError::Usage("a backup in a folder is not encrypted; --recipient needs the URL of an S3 bucket".to_owned()));
     }
     let client = connection.owner().await?;
-    let node = printable(&client.json::<StatusResponse>("/status").await?.id);
+    let node = printable(&client.json::<StatusResponse>("/-/status").await?.id);
     let mut folder = BackupFolder::open(&dir)?;
     let check_node = |folder: &BackupFolder, node: &str| if replace { Ok(()) } else { folder.check_node(node) };
     check_node(&folder, &node)?;

@@ -343,7 +343,7 @@ async fn change(
     settings: &[(&str, Option<String>)],
 ) -> Result<BucketResponse, CommandError> {
     let changed = client.change(Method::PATCH, &with_query(&format!("/-/buckets/{bucket}"), settings)).await?;
-    let known: Members = client.json("/members").await.unwrap_or_default();
+    let known: Members = client.json("/-/members").await.unwrap_or_default();
     let is_down = |member: &&MemberResponse| matches!(member.state, MemberStatus::Suspect | MemberStatus::Dead | MemberStatus::Left);
     let down = Vec::from_iter(known.members.iter().filter(is_down).map(|member| printable(&member.address)));
     if !down.is_empty() {

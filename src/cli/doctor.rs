@@ -130,7 +130,7 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
 
 /// The checks that need a key on a locked node.
 async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
-    let status: StatusResponse = match client.json("/status").await {
+    let status: StatusResponse = match client.json("/-/status").await {
         Ok(status) => status,
         Err(CommandError::Denied(why)) => {
             return vec![Finding::fault("access", why, "the remaining checks need a key with the read right on all buckets")];
@@ -169,8 +169,8 @@ async fn inspect_network(
     status: &StatusResponse,
     placement: Option<&PlacementResponse>,
 ) -> Result<Vec<Finding>, CommandError> {
-    let known: Members = client.json("/members").await?;
-    let map: Map = client.json("/network").await?;
+    let known: Members = client.json("/-/members").await?;
+    let map: Map = client.json("/-/network").await?;
     let mut findings = Vec::from_iter(versions::check(status, &map));
     if let Some(finding) = members::exclusion(&status.standing, &known, status.blobs != 0).or_else(|| reachability::without_relay(&known)) {
         // To such a node the voters seem to be lost, and the advice to recover or to create a history would do harm.

@@ -91,7 +91,7 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
         ("wait", wait.map(|_| "delivered".into())),
         ("timeout", wait.map(|seconds| seconds.to_string())),
     ];
-    let request = client.write(Method::POST, &with_query("/messages", &query)).insert_header((header::CONTENT_TYPE, media_type));
+    let request = client.write(Method::POST, &with_query("/-/messages", &query)).insert_header((header::CONTENT_TYPE, media_type));
     let response = client.success(request.send_body(body)).await?;
     let delivered = response.status() == StatusCode::CREATED;
     let said: Verbatim<AcceptedMessage> = client.parse(&collect(response).await?)?;
@@ -115,7 +115,7 @@ pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome 
     let client = connection.client().await?;
     loop {
         let query = [("limit", Some(PAGE.to_string())), ("status", pending.then(|| "pending".into())), ("after", after.clone())];
-        let page: MessagePage = client.json(&with_query("/messages", &query)).await?;
+        let page: MessagePage = client.json(&with_query("/-/messages", &query)).await?;
         for message in &page.messages {
             show(screen, message)?;
         }
@@ -143,7 +143,7 @@ pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome 
 
 /// Shows events until the stream ends; `cursor` names the last one shown.
 async fn follow_from(screen: &Screen, client: &Client, cursor: &mut String) -> Result<(), CommandError> {
-    let mut stream = EventReader::open(client, "/messages/stream", Some(cursor)).await?;
+    let mut stream = EventReader::open(client, "/-/messages/stream", Some(cursor)).await?;
     while let Some(event) = stream.next().await? {
         if let ("message", Some(id)) = (event.name.as_str(), event.id) {
             show(screen, &client.parse(event.data.as_bytes())?)?;
@@ -164,7 +164,7 @@ pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let mut attempts = 0..MEETING;
     loop {
-        let adopted = client.success(client.write(Method::PUT, &format!("/messages/history/{}", arguments.history)).send()).await;
+        let adopted = client.success(client.write(Method::PUT, &format!("/-/messages/history/{}", arguments.history)).send()).await;
         match adopted {
             Err(CommandError::NotFound(_)) if attempts.next().is_some() => tokio::time::sleep(AGAIN).await,
             adopted => return adopted.map(|_| Tally::default()),

@@ -103,7 +103,7 @@ pub struct ForgetArgs {
 
 pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
-    let mut status: Value = client.json("/status").await?;
+    let mut status: Value = client.json("/-/status").await?;
     if let Some(fields) = status.as_object_mut() {
         fields.insert("data".to_owned(), data_status(&client).await);
     }
@@ -199,8 +199,8 @@ pub(crate) struct NamedMembers(Vec<NamedMember>);
 
 impl NamedMembers {
     pub(crate) async fn ask(client: &Client) -> Result<Self, CommandError> {
-        let map: Map = client.json("/network").await?;
-        let known: Members = client.json("/members").await?;
+        let map: Map = client.json("/-/network").await?;
+        let known: Members = client.json("/-/members").await?;
         let named = |member: MemberResponse| {
             let report = map.node(&member.id).map(|node| node.report.clone()).unwrap_or_default();
             NamedMember { name: member.given_name.clone().or(report.name), member, version: report.version, protocol: report.protocol }
@@ -230,7 +230,7 @@ pub(crate) async fn introduce(screen: &Screen, IntroduceArgs { other, connection
 
 /// Makes the client's node call another node, now and until that answers.
 pub(crate) async fn call(screen: &Screen, client: &Client, other: &NodeUrl) -> Outcome {
-    let request = client.write(Method::POST, "/members").send_json(&json!({ "address": other.to_string() }));
+    let request = client.write(Method::POST, "/-/members").send_json(&json!({ "address": other.to_string() }));
     screen.note(&match client.success(request).await?.status() {
         StatusCode::ACCEPTED => format!("{other} does not answer yet. The node will keep calling it, at least once a minute."),
         _ => format!("The node at {other} is a member now."),
@@ -252,7 +252,7 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
             )));
         }
     }
-    delete(screen, &client, "/members", ids.iter()).await
+    delete(screen, &client, "/-/members", ids.iter()).await
 }
 
 fn rows(mut found: Vec<NamedMember>) -> String {

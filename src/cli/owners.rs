@@ -102,7 +102,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
     let client = connection.owner().await?;
-    let answer: InvitationResponse = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    let answer: InvitationResponse = client.change(Method::POST, &format!("/-/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     let invitation = printable(&answer.invitation);
     // `echo` is built into the shell, so the invitation does not appear in the process list.
     screen.show(&json!(answer), &format!("echo {invitation} | gossip-cdn node --join -"))?;
@@ -126,7 +126,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
 
 pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection }: ExpelArgs) -> Outcome {
     let client = connection.owner().await?;
-    let known: Members = client.json("/members").await?;
+    let known: Members = client.json("/-/members").await?;
     let named = NamedMembers::ask(&client).await?;
     let expelled: Vec<Expelled> = expelled.iter().map(|word| Expelled::find(word, &known, &named)).collect::<Result<_, _>>()?;
     let nodes = Vec::from_iter(expelled.iter().flat_map(|target| target.nodes(&known)));
@@ -138,7 +138,7 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
     }
     for target in &expelled {
         let (path, done) = match target {
-            Expelled::Node(id) => (format!("/members/{id}/expel"), format!("{id} is expelled.")),
+            Expelled::Node(id) => (format!("/-/members/{id}/expel"), format!("{id} is expelled.")),
             Expelled::Guest(name) => {
                 let numbers: BTreeSet<_> =
                     target.nodes(&known).into_iter().filter_map(|node| node.owner_number.as_deref().map(printable)).collect();
@@ -147,7 +147,7 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
                      -e {}` lists them.",
                     Vec::from_iter(numbers).join(" -e ")
                 );
-                (format!("/owners/{name}/expel"), done)
+                (format!("/-/owners/{name}/expel"), done)
             }
         };
         client.success(client.write(Method::POST, &path).send()).await?;

@@ -108,7 +108,7 @@ fn route_of_link(text: &str) -> Result<String, &'static str> {
     }
     let token = share_token(split_link(text).1).filter(|token| token.parse::<LinkCredential>().is_ok());
     token
-        .map(|token| format!("/shares/{token}"))
+        .map(|token| format!("/-/shares/{token}"))
         .ok_or("expected an id from `gossip-cdn share ls`, or a complete shared link with its ?share=")
 }
 
@@ -169,7 +169,7 @@ async fn create(client: &Client, request: LinkRequest, is_signed: bool) -> Resul
     if is_signed {
         let LinkRequest { blob, bucket, key, seconds, .. } = request;
         let query = [("blob", blob), ("bucket", bucket), ("key", key), ("seconds", seconds.map(|seconds| seconds.to_string()))];
-        return client.change(Method::POST, &with_query("/shares", &query)).await;
+        return client.change(Method::POST, &with_query("/-/shares", &query)).await;
     }
     client.parse(&collect(client.persist(|| client.write(Method::POST, "/-/links").send_json(&request)).await?).await?)
 }

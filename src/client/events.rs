@@ -22,7 +22,7 @@ pub struct Change {
 impl Client {
     /// Follows the changes of blobs from now on. The stream ends if the node stops or the reader falls far behind.
     pub async fn events(&self) -> Result<impl Stream<Item = Result<Change, Error>> + Unpin, Error> {
-        Ok(EventReader::open(self, "/events", None).await?.parsed(self, "record"))
+        Ok(EventReader::open(self, "/-/events", None).await?.parsed(self, "record"))
     }
 }
 

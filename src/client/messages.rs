@@ -40,7 +40,7 @@ impl Client {
         struct Accepted {
             id: String,
         }
-        let path = if order == Order::Total { "/messages?channel=ordered" } else { "/messages?channel=causal" };
+        let path = if order == Order::Total { "/-/messages?channel=ordered" } else { "/-/messages?channel=causal" };
         let request = self.write(Method::POST, path).insert_header((header::CONTENT_TYPE, "text/plain; charset=utf-8"));
         let body = collect(self.success(request.send_body(text.to_owned())).await?).await?;
         self.parse(&body).map(|Accepted { id }| id)
@@ -48,12 +48,12 @@ impl Client {
 
     /// Lists the delivered messages, oldest first.
     pub async fn history(&self, after: Option<&str>) -> Result<Page<Message>, Error> {
-        self.json(&with_query("/messages", &[("after", after.map(Into::into))])).await
+        self.json(&with_query("/-/messages", &[("after", after.map(Into::into))])).await
     }
 
     /// Follows the messages after a cursor, or else from the first one. If the stream ends, call this again with the
     /// last cursor.
     pub async fn follow(&self, after: Option<&str>) -> Result<impl Stream<Item = Result<Message, Error>> + Unpin, Error> {
-        Ok(EventReader::open(self, "/messages/stream", Some(after.unwrap_or("0"))).await?.parsed(self, "message"))
+        Ok(EventReader::open(self, "/-/messages/stream", Some(after.unwrap_or("0"))).await?.parsed(self, "message"))
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the background jobs of a node on one thread, and keeps the state of each for `/status`.
+//! Runs the background jobs of a node on one thread, and keeps the state of each for `/-/status`.
 //!
 //! 1. Every job is started by [`Jobs::spawn`], so none is missing from the status.
 //! 2. A job that panics takes no other job with it. It counts as failed, which `doctor` reports.

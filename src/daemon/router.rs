@@ -199,7 +199,7 @@ async fn is_between_nodes(request: &HttpRequest) -> bool {
         _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts().await == Some(true),
         // These routes check the caller themselves, and let a newcomer show its admission.
         (&Method::POST, path) => path.strip_prefix("/gossip/").is_some_and(|name| gossip::route_names().any(|route| route == name)),
-        (&Method::GET, "/status" | "/readyz") => trusts().await.is_some(),
+        (&Method::GET, "/-/status" | "/readyz") => trusts().await.is_some(),
         _ => false,
     }
 }

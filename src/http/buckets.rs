@@ -82,6 +82,7 @@ pub(crate) struct BucketChange {
 /// The settings of a new bucket.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct NewBucket {
     /// The consistency mode; strong by default. Like every setting, `eventual` needs the admin right.
     #[param(inline)]

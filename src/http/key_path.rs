@@ -73,14 +73,15 @@ mod tests {
 
     #[test]
     fn a_path_leads_back_to_its_key() {
-        for (bucket, key) in [("assets", "css/a b+c%2F?#é"), ("blobs", "/a//b"), ("status", "")] {
+        for (bucket, key) in [("assets", "css/a b+c%2F?#é"), ("blobs", "/a//b"), ("status", ""), ("metrics", ""), ("minio", "health/live")]
+        {
             let path = path_of(bucket, key);
             let (_, name, escaped) = split(&path).unwrap();
             let found = KeyPath::new(OwnerId::FOUNDER, name, escaped).unwrap();
             assert_eq!((found.bucket.as_str(), found.key.as_str()), (bucket, key));
         }
         assert_eq!(split("/%7Eada/blobs/a"), Some((Some("ada"), "blobs", "a")));
-        for route in ["/", "/blobs/a", "/%62lobs/a", "/gossip/a", "/-/assets/a", "/-/buckets/abc", "/~a.txt"] {
+        for route in ["/", "/blobs/a", "/%62lobs/a", "/gossip/a", "/metrics", "/-/assets/a", "/-/buckets/abc", "/~a.txt"] {
             assert_eq!(split(route), None, "{route}");
         }
     }

@@ -117,7 +117,7 @@ pub fn configure(config: &mut ServiceConfig) {
     mount(&mut routes);
     let Routes { config, mut api } = routes;
     config.app_data(Data::new(endpoints::Document::new(&api)));
-    // Almost any path accepts a PUT. Leave that out here, so that a mistyped /status gets 404 instead of 405.
+    // Almost any path accepts a PUT. Leave that out here, so that a mistyped /healthz gets 404 instead of 405.
     api.paths.paths.remove(upload::NAMED);
     api.paths.paths.remove(objects::KEYED);
     let known = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);

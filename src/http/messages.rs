@@ -70,7 +70,7 @@ pub(crate) struct HistoryParams {
         (status = 400, description = "The channel is unknown, or a text message is not valid UTF-8", content_type = "application/problem+json"),
         (status = 413, description = "The message is larger than 64 KiB", content_type = "application/problem+json"),
         (status = 503, description = "Too many messages are waiting for delivery", content_type = "application/problem+json")))]
-#[post("/messages")]
+#[post("/-/messages")]
 pub(crate) async fn say(
     _may: MayCreate,
     request: HttpRequest,
@@ -96,7 +96,7 @@ pub(crate) async fn say(
     }
     let (said, delivered) = service.send_message(&auth::principal(&request), Say { channel, media_type, body, wait }).await?;
     let status = if delivered { StatusCode::CREATED } else { StatusCode::ACCEPTED };
-    Ok(HttpResponse::build(status).insert_header((header::LOCATION, format!("/messages/{}", said.id))).json(said))
+    Ok(HttpResponse::build(status).insert_header((header::LOCATION, format!("/-/messages/{}", said.id))).json(said))
 }
 
 fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
@@ -139,7 +139,7 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
 /// Lists messages in the order in which this node delivered them.
 #[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page of messages", body = HistoryPage),
     (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
-#[get("/messages")]
+#[get("/-/messages")]
 pub(crate) async fn list(_may: MayRead, params: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let limit = page_limit(params.limit)?;
     let page = match params.status.as_deref() {
@@ -155,7 +155,7 @@ pub(crate) async fn list(_may: MayRead, params: Query<HistoryParams>, service: D
     (status = 200, description = "The message", body = MessageResponse),
     (status = 400, description = "The id is not a valid message id", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
-#[get("/messages/{id}")]
+#[get("/-/messages/{id}")]
 pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let message = service.message(id.parse()?).await?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(message))
@@ -164,14 +164,14 @@ pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>)
 /// Switches this node to another message history (message log) that it has discovered in the network.
 ///
 /// The old history is archived. Messages that were still undelivered are sent again in the new history.
-#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `history.apart` in /status")), responses(
+#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `history.apart` in /-/status")), responses(
     (status = 204, description = "The node has joined the history and saved the change"),
     (status = 400, description = "The id is not a valid GUID", content_type = "application/problem+json"),
     (status = 404, description = "No known node uses that history", content_type = "application/problem+json"),
     (status = 409, description = "This node has previously left that history and cannot rejoin it", content_type = "application/problem+json")))]
-#[put("/messages/history/{id}")]
+#[put("/-/messages/history/{id}")]
 pub(crate) async fn adopt(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let bad = |_| Error::Invalid("bad-name", "The history id must be a GUID. See `history.apart` in /status.".to_owned());
+    let bad = |_| Error::Invalid("bad-name", "The history id must be a GUID. See `history.apart` in /-/status.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     service.adopt_log(id).await?;
     Ok(HttpResponse::NoContent().finish())

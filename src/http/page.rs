@@ -51,7 +51,7 @@ const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is pri
 /// The warning of an open node that listens beyond loopback.
 const EXPOSED: &str = "<p class=\"warning\">This node is open: anybody who can reach it can read, write and delete everything.</p>";
 
-const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
+const FOOT: &str = "<a href=\"/-/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 /// The footer of a locked node. A link cannot send a key, so the status and the metrics would not open.
 const LOCKED_FOOT: &str = "<a href=\"/openapi.json\">API</a>";
 
@@ -159,7 +159,7 @@ fn people(members: &[MemberView]) -> String {
         )
     };
     let shown: String = members.iter().take(MEMBERS).map(entry).collect();
-    let all = format!("<p class=\"soft\">All {}: <a href=\"/members\">/members</a></p>", members.len());
+    let all = format!("<p class=\"soft\">All {}: <a href=\"/-/members\">/-/members</a></p>", members.len());
     let rest = if members.len() > MEMBERS { all.as_str() } else { "" };
     format!("<section class=\"card\"><h2>Members</h2><ul>{shown}</ul>{rest}</section>")
 }

@@ -1,4 +1,4 @@
-//! The routes that create, list and revoke shared links: stored ones under `/-/links`, and signed ones under `/shares`.
+//! The routes that create, list and revoke shared links: stored ones under `/-/links`, and signed ones under `/-/shares`.
 
 pub(crate) mod uploads;
 
@@ -121,7 +121,7 @@ pub(crate) async fn revoke_link(
     (status = 404, description = "The blob or bucket does not exist", content_type = "application/problem+json"),
     (status = 409, description = "The node is open, so it has no shared links", content_type = "application/problem+json"),
     (status = 410, description = "The blob was deleted", content_type = "application/problem+json")))]
-#[post("/shares")]
+#[post("/-/shares")]
 pub(crate) async fn share(
     AnyKey(principal): AnyKey,
     request: HttpRequest,
@@ -141,7 +141,7 @@ pub(crate) async fn share(
     responses((status = 204, description = "The revocation is saved on this node and is replicating to the others"),
         (status = 400, description = "The token is incomplete", content_type = "application/problem+json"),
         (status = 409, description = "The node is open, or too many links are revoked", content_type = "application/problem+json")))]
-#[delete("/shares/{token}")]
+#[delete("/-/shares/{token}")]
 pub(crate) async fn unshare(
     AnyKey(principal): AnyKey,
     request: HttpRequest,

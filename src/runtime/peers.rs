@@ -184,7 +184,7 @@ impl Peers {
 
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
     async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {
-        let request = self.nodes.request(Method::GET, from, to, "/status");
+        let request = self.nodes.request(Method::GET, from, to, "/-/status");
         let answer = send(request, Bytes::new(), time_limit, MAX_STATUS).await.ok()?;
         (answer.status == StatusCode::OK).then_some(answer.body)
     }

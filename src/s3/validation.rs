@@ -55,7 +55,11 @@ pub(super) fn bucket_of_form(request: &HttpRequest) -> Option<String> {
     let path = Some(request.path()).filter(|_| is_form(request) || asks())?;
     match bucket_in_host(request) {
         Some(bucket) => (path == "/").then_some(bucket),
-        None => split(path).filter(|(owner, _, key)| owner.is_none() && key.is_empty()).map(|(_, bucket, _)| bucket.to_owned()),
+        None => {
+            // With the slash, a form reaches a bucket such as `metrics` too.
+            let folder = format!("{}/", path.strip_suffix('/').unwrap_or(path));
+            split(&folder).filter(|(owner, _, key)| owner.is_none() && key.is_empty()).map(|(_, bucket, _)| bucket.to_owned())
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Response types of the HTTP cache: its counters in `GET /status`, and `POST /-/purges`.
+//! Response types of the HTTP cache: its counters in `GET /-/status`, and `POST /-/purges`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The JSON data of the server-sent events that `GET /events` streams.
+//! The JSON data of the server-sent events that `GET /-/events` streams.
 
 use serde::Serialize;
 use utoipa::ToSchema;

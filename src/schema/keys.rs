@@ -5,7 +5,7 @@
 //!
 //! | path | bucket |
 //! |---|---|
-//! | `/BUCKET/KEY` | a bucket of this node's owner, unless its name collides with an API path |
+//! | `/BUCKET/KEY` | a bucket of this node's owner, unless it is named `blobs` or `gossip` |
 //! | `/-/buckets/BUCKET/KEY` | any bucket of this node's owner |
 //! | `/~OWNER/BUCKET/KEY` | a bucket of the given owner |
 
@@ -14,25 +14,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The characters that stand unescaped in a segment of a path (RFC 3986 section 2.3).
 pub const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// The first segments of routes. This list does not grow, because new routes begin with `/-/`.
-const ROUTES: [&str; 16] = [
-    "blobs",
-    "events",
-    "gossip",
-    "healthz",
-    "invitations",
-    "key",
-    "members",
-    "messages",
-    "metrics",
-    "network",
-    "openapi.json",
-    "owners",
-    "readyz",
-    "scrub",
-    "shares",
-    "status",
-];
+/// The routes that have all paths below their name. Neither this list nor the next grows: new routes begin with `/-/`.
+const ROUTE_TREES: [&str; 2] = ["blobs", "gossip"];
+/// The routes that have one path each. The paths below them lead into the bucket of that name.
+const EXACT_ROUTES: [&str; 4] = ["/healthz", "/metrics", "/openapi.json", "/readyz"];
+/// The name below which a node answers some paths of MinIO, such as its health checks.
+const MINIO: &str = "minio";
 /// The characters of a key that a path escapes.
 const ESCAPED: &AsciiSet = &SEGMENT.remove(b'/');
 
@@ -41,12 +28,21 @@ pub fn split(path: &str) -> Option<(Option<&str>, &str, &str)> {
     if let Some(rest) = path.strip_prefix("/-/buckets/") {
         return rest.split_once('/').map(|(bucket, key)| (None, bucket, key));
     }
+    if EXACT_ROUTES.contains(&path) {
+        return None;
+    }
     let (owner, rest) = match ["/~", "/%7E", "/%7e"].iter().find_map(|tilde| path.strip_prefix(tilde)) {
         Some(rest) => rest.split_once('/').map(|(owner, rest)| (Some(owner), rest))?,
         None => (None, path.strip_prefix('/')?),
     };
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-    ((owner.is_some() || !ROUTES.contains(&bucket)) && is_bucket_name(bucket)).then_some((owner, bucket, key))
+    ((owner.is_some() || !ROUTE_TREES.contains(&bucket)) && is_bucket_name(bucket)).then_some((owner, bucket, key))
+}
+
+/// Whether `/BUCKET/KEY` leads to the object for every key. Only such a bucket may be public, because programs build
+/// the URLs of public objects in that form.
+pub fn has_plain_urls(bucket: &str) -> bool {
+    !ROUTE_TREES.contains(&bucket) && bucket != MINIO
 }
 
 /// Whether a key is that of a folder.
@@ -66,5 +62,5 @@ pub fn escaped(key: &str) -> String {
 
 /// The shortest path of a key at the nodes of its owner.
 pub fn path_of(bucket: &str, key: &str) -> String {
-    format!("{}/{bucket}/{}", if ROUTES.contains(&bucket) { "/-/buckets" } else { "" }, escaped(key))
+    format!("{}/{bucket}/{}", if has_plain_urls(bucket) { "" } else { "/-/buckets" }, escaped(key))
 }

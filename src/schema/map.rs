@@ -1,4 +1,4 @@
-//! Response types of `GET /network`, which describes the members and their recent gossip. Nodes and bootstrap nodes
+//! Response types of `GET /-/network`, which describes the members and their recent gossip. Nodes and bootstrap nodes
 //! (discovery servers) use the same format.
 
 use gossip_cdn_model::{Member, NodeId, WallTime};

@@ -1,4 +1,4 @@
-//! Response types of the message API (`/messages`).
+//! Response types of the message API (`/-/messages`).
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

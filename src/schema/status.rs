@@ -1,4 +1,4 @@
-//! Response types of `GET /status` and `POST /scrub`.
+//! Response types of `GET /-/status` and `POST /-/scrub`.
 
 pub mod disks;
 pub mod readiness;

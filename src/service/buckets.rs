@@ -32,6 +32,7 @@ use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, Store as _, StoreError
 use gossip_cdn_schema::buckets::BucketUsageResponse;
 use gossip_cdn_store::{BucketUsage, KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
+pub(crate) use self::config::check_public_name;
 use self::config::{check_change, initial_config};
 pub use self::objects::RequiredBucket;
 use crate::admin::access_logs;
@@ -270,7 +271,7 @@ impl Buckets {
             }
             let mut config = initial_config(record);
             change(&mut config);
-            check_change(&BucketConfig::default(), &config, self.blobs.barriers.orders_buckets())?;
+            check_change(name, &BucketConfig::default(), &config, self.blobs.barriers.orders_buckets())?;
             let is_provisional = record.winner().is_none() && config == BucketConfig::default();
             Ok(Edit::Write(BucketSettings { is_provisional, ..BucketSettings::new(name, new_incarnation()?, config) }))
         };
@@ -312,7 +313,7 @@ impl Buckets {
         let name = &bucket.name;
         let mut config = bucket.config.clone();
         change(&mut config)?;
-        check_change(&bucket.config, &config, self.blobs.barriers.orders_buckets())?;
+        check_change(name, &bucket.config, &config, self.blobs.barriers.orders_buckets())?;
         access_logs::check_settings(&self.owner_settings()?, name, &config)?;
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
         let incarnation = bucket.incarnation.map_or_else(new_incarnation, Ok)?;

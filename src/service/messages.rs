@@ -167,7 +167,7 @@ fn cursor(index: u64, me: NodeId) -> String {
 
 /// The index in a cursor of this node.
 fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
-    let bad = || Error::Invalid("bad-cursor", "The cursor is invalid. Use a cursor returned by /messages.".to_owned());
+    let bad = || Error::Invalid("bad-cursor", "The cursor is invalid. Use a cursor returned by /-/messages.".to_owned());
     let (index, node) = cursor.split_once('.').ok_or_else(bad)?;
     let (index, node) = (index.parse().map_err(|_| bad())?, node.parse::<NodeId>().map_err(|_| bad())?);
     if node == me {
@@ -196,7 +196,7 @@ fn of_adoption(error: AdoptError, id: Uuid) -> Error {
     match error {
         AdoptError::Unknown | AdoptError::Current => Error::NotFound(
             "unknown-history",
-            format!("No known node uses the message history {id}. See `history.apart` in /status for the available histories."),
+            format!("No known node uses the message history {id}. See `history.apart` in /-/status for the available histories."),
         ),
         AdoptError::Left => Error::Conflict(
             "left-history",

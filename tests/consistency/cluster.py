@@ -116,12 +116,12 @@ class Member(harness.Node):
 
     def state_of(self, member):
         """What this node thinks of the member with that id."""
-        members = self.ask("GET", "/members")["members"]
+        members = self.ask("GET", "/-/members")["members"]
         return next((known["state"] for known in members if known["id"] == member), None)
 
     def has_network(self):
         """Whether the node has found its network. Until then it answers nothing else."""
-        return self.request("GET", "/status", check=False).status == 200
+        return self.request("GET", "/-/status", check=False).status == 200
 
     def has_repaired(self):
         metrics = self.request("GET", "/metrics").body.decode()

@@ -106,7 +106,7 @@ class Installation:
 
     def point_at_nodes(self, host):
         """Begins to use a host name. Like a hasty operator, it declares the name only if the nodes ask for that."""
-        if b"gossip-cdn host add" in visit(self.nodes[1], host, "/status").body:
+        if b"gossip-cdn host add" in visit(self.nodes[1], host, "/-/status").body:
             self.command("host", "add", host)
         return host
 

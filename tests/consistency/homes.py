@@ -143,7 +143,7 @@ class Machine(Node):
         return subprocess.run(line, capture_output=True, text=True, cwd=self.folder, env=self.environment)
 
     def relays(self):
-        return next(member for member in self.ask("GET", "/members")["members"] if member["self"]).get("relays", [])
+        return next(member for member in self.ask("GET", "/-/members")["members"] if member["self"]).get("relays", [])
 
     def wait_until_ready(self):
         wait_until(f"{self.host.name} is ready", lambda: self.request("GET", "/readyz?strong", check=False).status == 200)

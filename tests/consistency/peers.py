@@ -239,7 +239,7 @@ def assert_locked_out(thief, nodes, keys, client):
         expect(Client(node.authority, 10, key).native("GET", "/blobs").status == 401, f"{node} accepts the stolen key {key[0]}")
     thief.destroy()
     assert_accepts_nothing(thief.start())
-    expect(all(thief.url not in str(node.ask("GET", "/members")) for node in nodes), "the thief is a member")
+    expect(all(thief.url not in str(node.ask("GET", "/-/members")) for node in nodes), "the thief is a member")
     thief.kill()
 
 

@@ -129,7 +129,7 @@ class Run:
 
     def run_jobs(self, node, admin_key):
         client = node.client(timeout=10)
-        client.native("POST", "/scrub")
+        client.native("POST", "/-/scrub")
         health = client.native("GET", "/-/health?fresh")
         files = health.status == 200 and json.loads(health.body)["files"]
         expect(not files or files["lost"] == 0, f"{node} calls files lost: {files}")

@@ -101,7 +101,7 @@ def replace_each(nodes, rounds, is_ready=is_ready):
             seconds.append(time.monotonic() - began)
     for node in nodes:
         _, *rows = node.output("member", "ls").splitlines()
-        voters = [member for member in node.ask("GET", "/members")["members"] if member["voter"]]
+        voters = [member for member in node.ask("GET", "/-/members")["members"] if member["voter"]]
         expect(len(rows) == len(nodes) and all("alive" in row for row in rows), f"{node} lists {rows}")
         expect([member["state"] for member in voters] == ["alive"] * len(nodes), f"the voters at {node} are {voters}")
     return f"{len(seconds)} nodes replaced, each ready after at most {max(seconds):.0f} s; {client}"

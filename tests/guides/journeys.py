@@ -280,7 +280,7 @@ def cdn(guide, internet):
     find(r"at 3 of 3 nodes(.|\n)*^hit rate +[5-9]\d", output)
     find(r"MISS.*\n18 .*/wp-login.php$", output)
     each_node_serves("changed")
-    eventually(lambda: computer.sh(f"curl -fsS -u {key(output)} https://cdn.example.org/status"))
+    eventually(lambda: computer.sh(f"curl -fsS -u {key(output)} https://cdn.example.org/-/status"))
 
 
 def nightly_backup_runs(machine):

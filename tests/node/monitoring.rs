@@ -47,7 +47,7 @@ fn requests_are_counted_by_api_operation_and_status_and_bytes_by_bucket_and_site
     node.get_with("/site/a", &[("range", "bytes=0-29")]);
     node.head("/site/a");
     let missing = node.get_with("/none", &[SITE]).body.len() as u64;
-    for path in ["/blobs", "/", "/healthz", "/status"] {
+    for path in ["/blobs", "/", "/healthz", "/-/status"] {
         node.get(path);
     }
     node.put("/A_b.txt", b"outside buckets");

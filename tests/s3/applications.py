@@ -118,7 +118,7 @@ class DeltaLake(Application):
 
     def test_a_commit_that_got_504_is_one_commit(self):
         # Without a fourth node, the commit would find no second disk, and get 503.
-        learner = Node("--no-vote", "--join", self.nodes[0].ask("POST", "/invitations")["invitation"])
+        learner = Node("--no-vote", "--join", self.nodes[0].ask("POST", "/-/invitations")["invitation"])
         self.addCleanup(learner.process.wait)
         self.addCleanup(learner.process.terminate)
         wait_until("the learner has joined", lambda: is_ready(learner.authority) and self.nodes[2].status()["live_members"] == 4)

@@ -49,7 +49,7 @@ def cluster():
     nodes = []
     for address in ADDRESSES:
         add_address(address)
-        invitation = ["--join", nodes[0].ask("POST", "/invitations")["invitation"]] if nodes else []
+        invitation = ["--join", nodes[0].ask("POST", "/-/invitations")["invitation"]] if nodes else []
         nodes.append(Node(*invitation, listen=f"{address}:7701"))
     wait_until("all nodes vote", lambda: all(len(node.status()["epoch"]["voters"]) == 3 for node in nodes))
     start_proxy()

@@ -130,7 +130,7 @@ def run(nodes, lease, count):
 def join(nodes, lease):
     """Adds a node. Returns it, and all traffic until it has applied the log and serves the lease."""
     slot, before = nodes[0].status()["history"]["slot"], traffic()
-    newcomer = Node("--join", nodes[0].ask("POST", "/invitations")["invitation"])
+    newcomer = Node("--join", nodes[0].ask("POST", "/-/invitations")["invitation"])
     while (history := newcomer.status()["history"])["slot"] < slot or history["catching_up"]:
         assert traffic() - before < LIMIT, "the newcomer has not caught up"
         time.sleep(0.5)

@@ -97,9 +97,9 @@ class Node(harness.Node):
 def network(*flags):
     """Three nodes of a closed network that know each other."""
     nodes = [Node(*flags)]
-    nodes += [Node("--join", nodes[0].ask("POST", "/invitations")["invitation"], *flags) for _ in range(2)]
+    nodes += [Node("--join", nodes[0].ask("POST", "/-/invitations")["invitation"], *flags) for _ in range(2)]
     for node in nodes:
-        harness.wait_until("the nodes know each other", lambda: [member["state"] for member in node.ask("GET", "/members")["members"]] == ["alive"] * 3)
+        harness.wait_until("the nodes know each other", lambda: [member["state"] for member in node.ask("GET", "/-/members")["members"]] == ["alive"] * 3)
     return nodes
 
 

@@ -85,14 +85,14 @@ class Attacker:
             self.writers += [begin("PUT", target, {"Content-Length": 1 << 30, **headers}, self.burst) for _ in range(UPLOADS)]
         for headers in {}, bearer(key):
             self.readers += [begin("GET", f"{url}/public/?zip", headers) for _ in range(ZIPS)]
-        self.readers += [begin("GET", f"{url}/events", bearer(key)) for _ in range(STREAMS)]
+        self.readers += [begin("GET", f"{url}/-/events", bearer(key)) for _ in range(STREAMS)]
         unsigned, body = f"{url}/greedy/k?uploadId={at_upload['UploadId']}", b" " * (XML_SIZE - 1)
         with ThreadPoolExecutor(XML_BODIES) as threads:
             for target, headers in (complete, {}), (unsigned, signed("POST", unsigned, (), *key)):
                 headers = {"Content-Length": XML_SIZE, **headers}
                 self.idle += threads.map(lambda _: begin("POST", target, headers, body), range(XML_BODIES))
         headers = {"Content-Length": MESSAGE_SIZE, **bearer(key)}
-        self.idle += [begin("POST", f"{url}/messages", headers, body[: MESSAGE_SIZE - 1]) for _ in range(MESSAGES)]
+        self.idle += [begin("POST", f"{url}/-/messages", headers, body[: MESSAGE_SIZE - 1]) for _ in range(MESSAGES)]
         self.flood(is_ready)
 
     def flood(self, is_ready):

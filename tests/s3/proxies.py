@@ -104,7 +104,7 @@ class Proxies(unittest.TestCase):
         # A presigned URL and a shared link end with their key, although the cache has seen their responses.
         key = node.issue(f"read:{self.bucket}")
         presigned = client(self.url, *key, signature_version=version).generate_presigned_url("get_object", at)
-        _, shared = curl(f"{self.url}/shares?blob={blob}", "-u", ":".join(key), "-d", "")
+        _, shared = curl(f"{self.url}/-/shares?blob={blob}", "-u", ":".join(key), "-d", "")
         urls = [presigned, f"{self.url}/blobs/{blob}?" + json.loads(shared)["url"].split("?")[1]]
         self.assertEqual([send("GET", url).data for url in urls], [CONTENT] * 2)
         node.revoke(key)

@@ -428,7 +428,7 @@ class Minio(WithPrograms):
         self.addCleanup(first.kill)
         wait_until("it has recovered", lambda: first.command("data", "recover", "--yes").returncode == 0, 180, 1)
         for _ in range(2):
-            node = Node("--join", first.ask("POST", "/invitations")["invitation"])
+            node = Node("--join", first.ask("POST", "/-/invitations")["invitation"])
             self.addCleanup(node.kill)
             wait_until("it is ready", lambda: node.request("GET", "/readyz?strong", check=False).status == 200)
             self.assertEqual(differences(before, inventory(client(node.url, *key), mark)), [])

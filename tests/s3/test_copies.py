@@ -36,7 +36,7 @@ class Copies(WithBucket):
     def upload_to_two_of_three(self, consistency):
         """Starts three nodes, and returns them. The last one has so little space that it keeps nothing."""
         first = Node("--space", "1TiB")
-        nodes = [first, *(Node("--join", first.ask("POST", "/invitations")["invitation"], "--space", space) for space in ("1TiB", "64MiB"))]
+        nodes = [first, *(Node("--join", first.ask("POST", "/-/invitations")["invitation"], "--space", space) for space in ("1TiB", "64MiB"))]
         wait_until("all nodes vote", lambda: len(first.status()["epoch"]["voters"]) == 3)
         first.ask("POST", "/-/placement?copies=2")
         knows_layout = lambda shown: (len(shown["nodes"]), shown["copies"]) == (3, "2")

@@ -33,10 +33,10 @@ class Pools(unittest.TestCase):
 
     def test_a_forwarded_part_counts_for_its_client_at_the_node_that_forwards_it(self):
         home = Node("--s3-bucket", "bucket")
-        other = Node("--join", home.ask("POST", "/invitations")["invitation"], "--max-uploads", "8")
+        other = Node("--join", home.ask("POST", "/-/invitations")["invitation"], "--max-uploads", "8")
         self.addCleanup(home.kill)
         self.addCleanup(other.kill)
-        wait_until("the nodes know each other", lambda: [member["state"] for member in other.ask("GET", "/members")["members"]] == ["alive"] * 2)
+        wait_until("the nodes know each other", lambda: [member["state"] for member in other.ask("GET", "/-/members")["members"]] == ["alive"] * 2)
         part = {**AT, "UploadId": home.s3.create_multipart_upload(**AT)["UploadId"], "PartNumber": 1}
         url = other.s3.generate_presigned_url("upload_part", part)
         self.hold("uploads", 4, [begin("PUT", url, {"Content-Length": 1000}) for _ in range(8)], other)

@@ -121,7 +121,7 @@ class Scripts(WithBucket):
         self.a.s3.put_object(**self.at)
         for right, statuses in ("get", [200, 403, 403, 403]), ("list", [403, 200, 200, 403]), ("get,list", [200] * 4):
             headers = {"authorization": "Bearer " + ":".join(self.a.issue(f"{right}:*/*"))}
-            paths = f"/{self.bucket}/key", f"/{self.bucket}?list-type=2", f"/-/buckets/{self.bucket}", f"/{self.bucket}/?zip", "/status"
+            paths = f"/{self.bucket}/key", f"/{self.bucket}?list-type=2", f"/-/buckets/{self.bucket}", f"/{self.bucket}/?zip", "/-/status"
             self.assertEqual([send("GET", self.a.url + path, None, headers).status for path in paths], [*statuses, 403], right)
         self.refused("AccessDenied", client(self.a.url, *self.a.issue("write:*/*")).list_multipart_uploads, Bucket=self.bucket)
 

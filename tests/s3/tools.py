@@ -43,7 +43,7 @@ fetch("/uploaded/" + (await uppy.upload()).successful.length);
 def setUpModule():
     global URL
     nodes = [Node("--encrypted-disks")]
-    nodes += [Node("--encrypted-disks", "--join", nodes[0].ask("POST", "/invitations")["invitation"]) for _ in range(2)]
+    nodes += [Node("--encrypted-disks", "--join", nodes[0].ask("POST", "/-/invitations")["invitation"]) for _ in range(2)]
     wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
     address = "%s:%s" % free_address()
     (FOLDER / "haproxy").write_text(f"{HAPROXY} bind {address}\n" + "".join(f" server {n} {node.authority}\n" for n, node in enumerate(nodes)))

@@ -64,7 +64,7 @@ class Network:
         self.load = Load(self.nodes)
 
     def invitation(self):
-        return self.nodes[0].ask("POST", "/invitations")["invitation"]
+        return self.nodes[0].ask("POST", "/-/invitations")["invitation"]
 
     def put_into_service(self, node, step):
         wait_until("the node is ready", lambda: send("GET", node.url + "/readyz?strong").status == 200)
@@ -100,7 +100,7 @@ class Network:
             status = node.status()
             rejected = [each for each in status["misbehaviour"] if each["kind"] in ["foreign", "malformed"]]
             assert not rejected and not status["incompatible"], status
-            wait_until("the node knows every protocol version", lambda: Counter(each["protocol"] for each in node.ask("GET", "/network")["nodes"]) == Counter(protocols))
+            wait_until("the node knows every protocol version", lambda: Counter(each["protocol"] for each in node.ask("GET", "/-/network")["nodes"]) == Counter(protocols))
         if len(set(protocols)) > 1:
             assert "different releases" in command(self.nodes[0], "doctor").stdout
         print(time.strftime("%T"), f"{step}: protocols {protocols}, {self.verified} writes, {len(self.lost)} lost")

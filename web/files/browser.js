@@ -68,7 +68,7 @@ export function browser(place, list, { title = null, empty }) {
 
   // A short list follows what happens. In a long one the user is asked first, so that nothing moves under a finger.
   const soon = calmly(() => { if (count > STEP || list.isSlow()) fresh.hidden = false; else reload(); }, 500);
-  const stop = follow('/events', { record: ({ id }) => { askAgain(id); if (list.has(id)) soon(); }, holder: ({ id }) => askAgain(id), member: soon }, soon);
+  const stop = follow('/-/events', { record: ({ id }) => { askAgain(id); if (list.has(id)) soon(); }, holder: ({ id }) => askAgain(id), member: soon }, soon);
   onUploaded(soon);
   load();
   return { reload, stop: () => { stop(); onUploaded(() => {}); } };

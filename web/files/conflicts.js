@@ -53,7 +53,7 @@ export function conflictsView(place, wanted) {
 
   load();
   const soon = calmly(load, 1000);
-  const stop = follow('/events', { record: soon }, soon);
+  const stop = follow('/-/events', { record: soon }, soon);
   return () => { left = true; stop(); };
 }
 

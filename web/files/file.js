@@ -55,7 +55,7 @@ export function fileView(place, id) {
     // Only a key for the whole node may learn about other nodes.
     const seesNodes = may('read');
     if (seesNodes) {
-      const members = read('/members').then((answer) => answer.members, () => []);
+      const members = read('/-/members').then((answer) => answer.members, () => []);
       following = holders(id, async (answer) => { meter.heard(answer); if (answer) show(where, ...places(blob, answer, await members)); });
     }
     const mayChange = (right) => (hasKey || !blob.bucket) && may(right, blob.bucket, blob.key);
@@ -92,7 +92,7 @@ export function fileView(place, id) {
 
   load();
   const soon = calmly(load);
-  const stop = follow('/events', {
+  const stop = follow('/-/events', {
     record: (record) => { if (record.id === id) { soon(); following?.ask(); } },
     holder: (holder) => { if (holder.id === id) following?.ask(); },
     member: () => following?.ask(),

@@ -46,7 +46,7 @@ function bucketList(place) {
   });
   load();
   const soon = calmly(load, 1000);
-  return places('read').length ? follow('/events', { record: ({ id }) => { if (isOfKey(id)) soon(); }, member: soon }, soon) : () => {};
+  return places('read').length ? follow('/-/events', { record: ({ id }) => { if (isOfKey(id)) soon(); }, member: soon }, soon) : () => {};
 }
 
 function table(buckets) {

@@ -32,7 +32,7 @@ export async function opening(target, path) {
   if (!isPrivate(target)) return path;
   const name = new URLSearchParams(placeOf(target)).toString();
   if (!(tokens.get(name)?.renew > Date.now())) {
-    const token = read(`/shares?${name}&seconds=${VISIT}`, { method: 'POST' }).then(({ url }) => tokenIn(url));
+    const token = read(`/-/shares?${name}&seconds=${VISIT}`, { method: 'POST' }).then(({ url }) => tokenIn(url));
     token.catch(() => tokens.delete(name));
     tokens.set(name, { token, renew: Date.now() + (VISIT / 2) * 1000 });
   }
@@ -58,7 +58,7 @@ export const shareButton = (target, className, onRevoked) => h('button', { type:
 /** The list of a folder does not say whether an object has an ACL of its own. */
 const withAccess = async (target) => (target.folder ? { ...target, public: (await read(`/blobs/${target.id}/versions`)).public } : target);
 
-export const revoke = (url) => ask(`/shares/${encodeURIComponent(tokenIn(url))}`, { method: 'DELETE' }).then(() => announce(texts.revoked));
+export const revoke = (url) => ask(`/-/shares/${encodeURIComponent(tokenIn(url))}`, { method: 'DELETE' }).then(() => announce(texts.revoked));
 
 function offer(target, onRevoked) {
   const body = h('div', { className: 'fields' });

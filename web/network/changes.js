@@ -23,7 +23,7 @@ function invite() {
 function introduce(done) {
   const address = h('input', { type: 'url', required: true, placeholder: 'http://10.0.0.2:7701', autocomplete: 'off' });
   asked(texts.introduce, [h('label', null, texts.address, address)], texts.add, async () => {
-    const answer = await ask('/members', { method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify({ address: address.value }) });
+    const answer = await ask('/-/members', { method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify({ address: address.value }) });
     toast(answer.status === 202 ? texts.notYet(address.value) : texts.added(address.value));
     done();
   });
@@ -42,7 +42,7 @@ export function memberButtons(member, self, done) {
 
 async function forget(member) {
   if (!await confirmed(texts.forgetTitle(nameOf(member)), texts.forgetText, texts.forget, general.cancel)) return;
-  await ask(`/members/${member.id}`, { method: 'DELETE' });
+  await ask(`/-/members/${member.id}`, { method: 'DELETE' });
   toast(texts.forgotten(nameOf(member)));
 }
 
@@ -59,5 +59,5 @@ async function drain(member) {
 async function expel(member) {
   const { keys } = await read('/-/keys');
   const ending = keys.filter((key) => key.state === 'valid').map((key) => tame(key.name || key.id));
-  if (await confirmed(texts.expelTitle(nameOf(member)), texts.expelText(ending), texts.expel, general.cancel)) await ask(`/members/${member.id}/expel`, { method: 'POST' });
+  if (await confirmed(texts.expelTitle(nameOf(member)), texts.expelText(ending), texts.expel, general.cancel)) await ask(`/-/members/${member.id}/expel`, { method: 'POST' });
 }

@@ -43,7 +43,7 @@ export function messagesView(place) {
   async function page(before, size = PAGE) {
     const from = Math.max(0, before - size);
     if (before <= 0) return [];
-    const answer = await read(`/messages?limit=${before - from}${from > 0 ? `&after=${from}.${me}` : ''}`);
+    const answer = await read(`/-/messages?limit=${before - from}${from > 0 ? `&after=${from}.${me}` : ''}`);
     first = from;
     earlier.hidden = from === 0;
     // Internal messages of earlier releases have places too, but the node does not show them.
@@ -52,7 +52,7 @@ export function messagesView(place) {
 
   async function load() {
     try {
-      const status = await read('/status');
+      const status = await read('/-/status');
       if (stopped) return;
       me = status.id;
       tell(status);
@@ -63,7 +63,7 @@ export function messagesView(place) {
       history.scrollTop = history.scrollHeight;
       pending();
       stop();
-      stop = follow(() => `/messages/stream?after=${encodeURIComponent(last)}`, { message: (message) => { add(message); if (message.sender !== me) announce(message.body); } }, refresh);
+      stop = follow(() => `/-/messages/stream?after=${encodeURIComponent(last)}`, { message: (message) => { add(message); if (message.sender !== me) announce(message.body); } }, refresh);
     } catch (error) { if (!stopped) show(empty, problem(error, load)); }
   }
 
@@ -73,13 +73,13 @@ export function messagesView(place) {
   }
 
   async function refresh() {
-    try { tell(await read('/status')); } catch { /* The banner tells that the node does not answer. */ }
+    try { tell(await read('/-/status')); } catch { /* The banner tells that the node does not answer. */ }
     pending();
   }
 
   async function pending() {
     try {
-      const { messages } = await read('/messages?status=pending&limit=50');
+      const { messages } = await read('/-/messages?status=pending&limit=50');
       show(waiting, ...messages.filter((message) => !seen.has(message.id)).map(entry));
       if (messages.length) show(empty);
     } catch { /* As above. */ }
@@ -116,7 +116,7 @@ function form(posted) {
     event.preventDefault();
     if (!text.value.trim()) { show(state, texts.empty); text.focus(); return; }
     try {
-      const taken = await (await ask(`/messages?channel=${channel.value}`, { method: 'POST', headers: { 'content-type': 'text/plain; charset=utf-8' }, body: text.value })).json();
+      const taken = await (await ask(`/-/messages?channel=${channel.value}`, { method: 'POST', headers: { 'content-type': 'text/plain; charset=utf-8' }, body: text.value })).json();
       text.value = '';
       show(state, taken.status === 'delivered' ? texts.arrived : texts.accepted);
       posted();
@@ -134,7 +134,7 @@ async function settle(id, state) {
   for (let pause = 200; state.isConnected; pause = Math.min(pause * 2, 5000)) {
     await new Promise((resolve) => setTimeout(resolve, pause));
     try {
-      const message = await read(`/messages/${encodeURIComponent(id)}`);
+      const message = await read(`/-/messages/${encodeURIComponent(id)}`);
       if (message.status === 'delivered') { show(state, texts.arrived); return; }
       show(state, texts.waiting);
     } catch { /* The banner tells that the node does not answer. */ }

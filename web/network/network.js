@@ -27,7 +27,7 @@ export function networkView(place) {
 
   // What members say of themselves is asked with every look, not with every hint: the node asks them, so it takes a moment longer.
   async function survey() {
-    const { nodes, exchanges } = await read('/network');
+    const { nodes, exchanges } = await read('/-/network');
     withExchanges(nodes, exchanges);
     return new Map(nodes.map((node) => [node.id, node]));
   }
@@ -36,7 +36,7 @@ export function networkView(place) {
     try {
       const asked = surveying ? survey().catch(() => said) : said;
       surveying = false;
-      const [known, told, placement, further] = await Promise.all([read('/members'), asked, read('/-/placement'), read('/-/disks')]);
+      const [known, told, placement, further] = await Promise.all([read('/-/members'), asked, read('/-/placement'), read('/-/disks')]);
       said = told;
       showPlacement(numbers, placement, refresh);
       showDisks(disks, further);
@@ -56,7 +56,7 @@ export function networkView(place) {
   function look() { surveying = true; refresh(); }
 
   const soon = calmly(refresh);
-  const stop = follow('/events', {
+  const stop = follow('/-/events', {
     member: soon,
     exchange: ({ from, to, kind }) => map.pulse(from, to, kind),
   }, soon);

@@ -17,7 +17,7 @@ export function overviewView(place) {
   place.append(h('div', { className: 'title' }, h('h1', null, titles.overview), may('create') && picker(files.upload, {})), uploads, state, traffic.element);
   const reader = regularly(async () => {
     try {
-      const [network, health, placement] = await Promise.all(['/network', '/-/health', '/-/placement'].map((path) => read(path)));
+      const [network, health, placement] = await Promise.all(['/-/network', '/-/health', '/-/placement'].map((path) => read(path)));
       keepFocus(place, () => show(state, figures([nodes(network), copies(health), ...space(health, placement)])));
     } catch (error) { show(state, problem(error, reader.again)); }
   });

@@ -105,7 +105,7 @@ fn a_wrong_path_or_method_is_a_problem_too() {
     assert_eq!((missing.status, missing.problem().as_str()), (404, "not-found"));
     let wrong = bootstrap.get("/join");
     assert_eq!((wrong.status, wrong.header("allow"), wrong.problem().as_str()), (405, "OPTIONS, POST", "method-not-allowed"));
-    let wrong = bootstrap.post("/members", "text/plain", "x");
+    let wrong = bootstrap.post("/-/members", "text/plain", "x");
     assert_eq!((wrong.status, wrong.header("allow"), wrong.problem().as_str()), (405, "GET, HEAD, OPTIONS", "method-not-allowed"));
     let missing = bootstrap.head("/nothing");
     assert_eq!((missing.status, missing.text.as_str()), (404, ""));
@@ -115,7 +115,7 @@ fn a_wrong_path_or_method_is_a_problem_too() {
 fn another_host_or_origin_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let bootstrap = Bootstrap::start_with(&["--host", "boot.example"], dir.path());
-    let status = |host: &str| bootstrap.raw(&format!("GET /members HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"));
+    let status = |host: &str| bootstrap.raw(&format!("GET /-/members HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"));
     for host in ["127.0.0.1", "localhost:7700", "[::1]", "boot.example", "BOOT.EXAMPLE:80"] {
         assert!(status(host).starts_with("HTTP/1.1 200 "), "{host}");
     }
@@ -123,7 +123,7 @@ fn another_host_or_origin_is_refused() {
         let answer = status(host);
         assert!(answer.starts_with("HTTP/1.1 421 ") && answer.contains("urn:gossip-cdn:problem:host"), "{answer}");
     }
-    let none = bootstrap.raw("GET /members HTTP/1.1\r\nConnection: close\r\n\r\n");
+    let none = bootstrap.raw("GET /-/members HTTP/1.1\r\nConnection: close\r\n\r\n");
     assert!(none.starts_with("HTTP/1.1 400 "), "{none}");
     let claim = Node::new(1).claim().to_string();
     let forged = bootstrap.raw(&format!(

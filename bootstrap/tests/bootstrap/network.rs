@@ -59,7 +59,7 @@ fn the_network_shows_what_nodes_have_and_who_exchanged_with_whom() {
     one.exchanged = vec![two.id(), unknown.id()];
     bootstrap.join(&one.claim());
     bootstrap.join(&two.claim());
-    let map = bootstrap.get("/network").json();
+    let map = bootstrap.get("/-/network").json();
     let node = map["nodes"].as_array().unwrap().iter().find(|node| node["id"] == one.id()).unwrap();
     assert_eq!((&node["records"], &node["payload_bytes"], &node["incarnation"]), (&json!(3), &json!(4096), &json!(1)));
     assert_eq!((&node["version"], &node["blobs"], &node["wanted"], &node["messages"]), (&json!("1.2.3"), &json!(1), &json!(2), &json!(5)));
@@ -127,7 +127,7 @@ fn what_was_answered_survives_kill_9_with_the_identity() {
     let bootstrap = Bootstrap::start(dir.path());
     assert_eq!(state(&bootstrap, &one).as_deref(), Some("alive"));
     assert_eq!(state(&bootstrap, &two).as_deref(), Some("left"));
-    assert_eq!(bootstrap.get("/network").json()["nodes"][0]["records"], Value::Null, "not said since the start");
+    assert_eq!(bootstrap.get("/-/network").json()["nodes"][0]["records"], Value::Null, "not said since the start");
     let answer = bootstrap.join(&Node::new(3).claim()).json();
     assert_eq!(answer["n"], sender);
     assert_eq!(introduced(&answer), [one.id(), two.id()], "the living first");

@@ -95,7 +95,7 @@ impl Bootstrap {
     }
 
     pub(crate) fn members(&self) -> Vec<Value> {
-        self.get("/members").json()["members"].as_array().unwrap().clone()
+        self.get("/-/members").json()["members"].as_array().unwrap().clone()
     }
 
     /// Sends this text as a request, and returns the whole response.

@@ -16,7 +16,7 @@ fn openapi_lists_exactly_the_routes() {
         // A stream of events never ends, so only its head is requested.
         let answer = match (item.get("post").is_some(), path.as_str()) {
             (true, _) => bootstrap.post(path, "application/json", "{}"),
-            (false, "/events") => bootstrap.head(path),
+            (false, "/-/events") => bootstrap.head(path),
             (false, "/-/assets/{name}") => bootstrap.get("/-/assets/page.css"),
             (false, _) => bootstrap.get(path),
         };
@@ -25,9 +25,9 @@ fn openapi_lists_exactly_the_routes() {
     let expected = [
         "post /join",
         "get /invitation",
-        "get /members",
-        "get /network",
-        "get /events",
+        "get /-/members",
+        "get /-/network",
+        "get /-/events",
         "get /-/assets/{name}",
         "get /",
         "get /healthz",
@@ -74,7 +74,7 @@ fn the_service_routes_tell_how_it_is() {
     ] {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }
-    for path in ["/", "/members", "/network", "/healthz", "/metrics", "/openapi.json"] {
+    for path in ["/", "/-/members", "/-/network", "/healthz", "/metrics", "/openapi.json"] {
         let (get, head) = (bootstrap.get(path), bootstrap.head(path));
         assert_eq!((head.status, head.text.as_str()), (200, ""), "{path}");
         assert_eq!(head.header("content-type"), get.header("content-type"), "{path}");

@@ -63,7 +63,7 @@ pub(super) async fn run(screen: &Screen, arguments: BackupArgs) -> Outcome {
     let keys =
         keys.ok_or_else(|| CommandError::Usage("add --recipient with a public key (age1...), which `age-keygen` prints".to_owned()))?;
     let client = connection.admin().await?;
-    let node = client.json::<StatusResponse>("/status").await?.id;
+    let node = client.json::<StatusResponse>("/-/status").await?.id;
     let _lock = lock(&format!("{node} {}", repository.path("")))?;
     let mut uploader = Uploader {
         repository,

@@ -66,7 +66,7 @@ pub(super) async fn misses_majority(client: &Client, known: &Members) -> bool {
         && matches!(ask(client, "/readyz?strong").await, Ok(Some((Unreadiness::NoMajority, _))))
 }
 
-/// The other nodes that answer, but will not become ready without help. `map` is the response of `/network`. The nodes of
+/// The other nodes that answer, but will not become ready without help. `map` is the response of `/-/network`. The nodes of
 /// other owners are left out, because the operator can neither trust nor repair them.
 pub(super) fn of_members<'a>(known: &'a Members, map: &'a Map) -> impl Iterator<Item = Finding> + 'a {
     use Unreadiness as U;

@@ -12,7 +12,7 @@ use super::Finding;
 const CHECK: &str = "releases";
 
 /// Names the members that the node cannot talk to, or else the releases of a network that has several. `map` is the
-/// response of `/network`.
+/// response of `/-/network`.
 pub(super) fn check(status: &StatusResponse, map: &Map) -> Option<Finding> {
     incompatible(status, map).or_else(|| mixed(map))
 }

@@ -26,7 +26,7 @@ pub struct ScrubArgs {
 pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let ScrubArgs { connection } = arguments;
     let client = connection.admin().await?;
-    client.success(client.write(Method::POST, "/scrub").send()).await?;
+    client.success(client.write(Method::POST, "/-/scrub").send()).await?;
     let mut status = ended(screen, &client).await?;
     if status.damage.missing > 0 {
         screen.note(&format!("waiting up to {REPLACED_WITHIN} s for the repair of damaged payloads"));
@@ -36,7 +36,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
             break;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        status = client.json("/status").await?;
+        status = client.json("/-/status").await?;
     }
     let shown = serde_json::json!({ "scrub": status.scrub, "damage": status.damage });
     screen.show(&shown, &summary(&status.scrub))?;
@@ -57,7 +57,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
 /// Waits for the end of the scrub.
 async fn ended(screen: &Screen, client: &Client) -> Result<StatusResponse, CommandError> {
     loop {
-        let status: StatusResponse = client.json("/status").await?;
+        let status: StatusResponse = client.json("/-/status").await?;
         if !status.scrub.running {
             return Ok(status);
         }

@@ -1,4 +1,4 @@
-//! `GET /events`, which streams this node's changes as server-sent events. The stream is meant for live views and is
+//! `GET /-/events`, which streams this node's changes as server-sent events. The stream is meant for live views and is
 //! not a complete log.
 
 use actix_web::web::Data;
@@ -19,7 +19,7 @@ use crate::errors::HttpError;
     description = "Server-sent events of the types `record`, `holder`, `member` and `exchange`, with JSON data. A `holder` event \
         may arrive before the `record` event of its blob. A client that falls 4096 events behind or reads nothing for ten seconds \
         receives a `dropped` event with the reason, and the stream ends.")))]
-#[get("/events")]
+#[get("/-/events")]
 pub(crate) async fn events(
     AnyKey(principal): AnyKey,
     request: HttpRequest,

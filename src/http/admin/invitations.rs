@@ -38,7 +38,7 @@ pub(crate) struct InvitationQuery {
     (status = 400, description = "The number of nodes is 0, or the validity period is out of range", content_type = "application/problem+json"),
     (status = 403, description = "The key is not the node's admin key", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or does not know its own address", content_type = "application/problem+json")))]
-#[post("/invitations")]
+#[post("/-/invitations")]
 pub(crate) async fn invite(
     _may: MayAdmin<NewInvitation>,
     query: Query<InvitationQuery>,
@@ -56,7 +56,7 @@ pub(crate) async fn invite(
     (status = 204, description = "The node was expelled, or had already been expelled"),
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or was asked to expel itself", content_type = "application/problem+json")))]
-#[post("/members/{id}/expel")]
+#[post("/-/members/{id}/expel")]
 pub(crate) async fn expel(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     service.expel_node(id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())
@@ -70,7 +70,7 @@ pub(crate) async fn expel(_may: MayAdmin<Membership>, id: Path<String>, service:
     (status = 400, description = "This node does not know any guest with that name", content_type = "application/problem+json"),
     (status = 403, description = "This node does not belong to the founder (the network's creator)", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
-#[post("/owners/{name}/expel")]
+#[post("/-/owners/{name}/expel")]
 pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     service.expel_guest(&name).await?;
     Ok(HttpResponse::NoContent().finish())

@@ -14,7 +14,7 @@ use crate::errors::HttpError;
 
 /// Lists the members that this node knows, including itself.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
-#[get("/members")]
+#[get("/-/members")]
 pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let members = service.members().await?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(Members { members }))
@@ -26,7 +26,7 @@ pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<Htt
     (status = 202, description = "The other node has not responded yet; this node will retry"),
     (status = 400, description = "The address is not a base URL, or the server at that address is not a Gossip CDN node", content_type = "application/problem+json"),
     (status = 409, description = "The other node refused the connection, for example because it belongs to another cluster", content_type = "application/problem+json")))]
-#[post("/members")]
+#[post("/-/members")]
 pub(crate) async fn introduce(
     _may: MayAdmin<Membership>,
     introduction: JsonBody<Introduction>,
@@ -48,7 +48,7 @@ pub(crate) async fn introduce(
     (status = 400, description = "The id is not a valid node id", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
     (status = 409, description = "The member may still be running (its state is `alive` or `suspect`), or is this node itself", content_type = "application/problem+json")))]
-#[delete("/members/{id}")]
+#[delete("/-/members/{id}")]
 pub(crate) async fn forget(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     service.forget(id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())

@@ -261,7 +261,7 @@ fn counters(registry: &mut Registry, state: &State, status: &Status, store: &Sto
     }
 }
 
-/// The misbehaviour of peers by kind; `/status` names the peers.
+/// The misbehaviour of peers by kind; `/-/status` names the peers.
 fn misbehaviour(registry: &mut Registry, state: &State, status: &Status) {
     let family = Family::<[(&'static str, &'static str); 1], Counter>::default();
     let all = admin::misbehaviour(&state.strangers, status);

@@ -1,4 +1,4 @@
-//! `POST /scrub`, which starts a scrub: a background check of all stored data against its checksums.
+//! `POST /-/scrub`, which starts a scrub: a background check of all stored data against its checksums.
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, post};
@@ -19,9 +19,9 @@ pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
 }
 
 /// Starts a scrub (an integrity check of all stored data), unless one is already running.
-#[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /status shows its progress", body = ScrubResponse),
+#[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /-/status shows its progress", body = ScrubResponse),
     (status = 401, description = "The access key is missing or invalid", content_type = "application/problem+json")))]
-#[post("/scrub")]
+#[post("/-/scrub")]
 pub(crate) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {
     state.scrub.start();
     Ok(HttpResponse::Accepted().insert_header(NO_STORE).json(describe(state.scrub.state())))

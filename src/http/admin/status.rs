@@ -1,4 +1,4 @@
-//! `GET /status`, which reports this node's state and counters as JSON.
+//! `GET /-/status`, which reports this node's state and counters as JSON.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -16,7 +16,7 @@ use crate::{NO_STORE, State, auth};
 
 /// Shows the status of this node.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The status of this node", body = StatusResponse)))]
-#[get("/status")]
+#[get("/-/status")]
 pub(crate) async fn status(
     may_read: Result<MayRead, HttpError>,
     may_write: Option<MayCreate>,

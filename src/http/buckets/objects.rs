@@ -28,7 +28,7 @@ pub(crate) const KEYED: &str = "/{bucket}/{key}";
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "it only describes the path, which `KeyPath` reads")]
 struct KeyParams {
-    /// The bucket's name. Use `-/buckets/NAME` if the name collides with an API path such as `status`. Use
+    /// The bucket's name. Use `-/buckets/NAME` for a bucket named `blobs`, `gossip` or `minio`. Use
     /// `~OWNER/NAME` for another owner's public bucket.
     bucket: String,
     /// The object's key, which may contain slashes.

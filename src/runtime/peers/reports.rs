@@ -1,6 +1,6 @@
 //! Fetches status reports from other nodes on demand, when a client views the network.
 //!
-//! A report is a summary of a node's `/status`. Reports are not gossiped. This keeps the gossip messages of an idle
+//! A report is a summary of a node's `/-/status`. Reports are not gossiped. This keeps the gossip messages of an idle
 //! network small, and nodes are polled only while someone is watching.
 //!
 //! 1. Polling has a rate limit: at most one round starts per `PAUSE`, no matter how many clients are watching. A round
@@ -205,7 +205,7 @@ mod tests {
         let answers = move || {
             let well = web::get().to(move || async move { HttpResponse::Ok().json(status(id)) });
             let never = web::get().to(std::future::pending::<HttpResponse>);
-            App::new().route("/status", well).route("/never/status", never)
+            App::new().route("/-/status", well).route("/never/-/status", never)
         };
         let address = serve(answers);
         let (reports, peers) = (Reports::default(), Peers::new(&own(), Default::default()));

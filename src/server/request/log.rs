@@ -46,8 +46,8 @@ pub(super) struct Outcome {
 /// Logs a request.
 pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, status, bytes, micros }: Outcome) {
     static REFUSALS: Mutex<RateLimit> = Mutex::new(RateLimit { since: None, logged: 0, suppressed: 0 });
-    // This is the path as the router sees it: `/%73hares` is `/shares`.
-    let path = if request.match_info().as_str().starts_with("/shares/") { "/shares/TOKEN" } else { request.path() };
+    // This is the path as the router sees it: `/-/%73hares` is `/-/shares`.
+    let path = if request.match_info().as_str().starts_with("/-/shares/") { "/-/shares/TOKEN" } else { request.path() };
     let host = request.uri().host().or_else(|| request.headers().get(header::HOST)?.to_str().ok());
     let (client, key, operation, error) =
         (details.sender.address, details.key.as_deref(), details.operation.as_deref(), details.error.as_deref());

@@ -101,7 +101,7 @@ impl Service {
 }
 
 pub(super) fn unknown_member(id: NodeId) -> Error {
-    Error::NotFound("unknown-member", format!("This node does not know any member with the id {id}; see /members for the known members."))
+    Error::NotFound("unknown-member", format!("This node does not know any member with the id {id}; see /-/members for the known members."))
 }
 
 /// Why a member was not forgotten or expelled.
@@ -113,7 +113,7 @@ pub(super) fn of_removal(error: ForgetError, id: NodeId) -> Error {
         }
         ForgetError::Live => Error::Conflict(
             "live-member",
-            format!("The member {id} may still be alive; stop it, wait until /members shows it as dead or left, and then forget it."),
+            format!("The member {id} may still be alive; stop it, wait until /-/members shows it as dead or left, and then forget it."),
         ),
         ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time. Ask the founder instead."),
         ForgetError::Store(error) => Error::Store(error),

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{Acl, Object};
 
 use super::{Denial, Principal, Resource};
-use crate::buckets::{Bucket, BucketConfig};
+use crate::buckets::{Bucket, BucketConfig, check_public_name};
 use crate::{Error, Service};
 
 /// Whether everybody may read a version of an object, in a bucket with those settings.
@@ -32,7 +32,7 @@ impl Service {
             return Err(Denial::PublicAccessBlocked.into());
         }
         if is_allowed || self.allows(principal, Right::Admin, Resource::Bucket(&bucket.name)) {
-            Ok(())
+            check_public_name(&bucket.name)
         } else {
             Err(Denial::PublicUpload.into())
         }

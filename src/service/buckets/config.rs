@@ -4,19 +4,22 @@ use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::events::EventRule;
 use gossip_cdn_protocol::model::bucket::site::RELEASE_PREFIX;
+use gossip_cdn_schema::keys::has_plain_urls;
 
 use crate::Error;
 use crate::auth::Denial;
 
-/// Checks that the settings `before` may become `after`. `may_be_strong` is false at a guest without a vote.
-pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_strong: bool) -> Result<(), Error> {
+/// Checks that the settings `before` of a bucket may become `after`. `may_be_strong` is false at a guest without a vote.
+pub(super) fn check_change(name: &str, before: &BucketConfig, after: &BucketConfig, may_be_strong: bool) -> Result<(), Error> {
     let refuse = |why: &str| Err(Error::BucketState(why.to_owned()));
     EventRule::check_all(&after.events).map_err(|why| Error::Invalid("bad-settings", why))?;
     let block = before.access_block();
-    let opens = after.public.iter().any(|prefix| !before.has_public_prefix(prefix))
-        || after.is_listable && !before.is_listable
-        || after.has_releases() && !before.has_releases();
+    let opens_urls = after.public.iter().any(|prefix| !before.has_public_prefix(prefix)) || after.is_listable && !before.is_listable;
     let has_new_policy = after.policy.is_some() && after.policy != before.policy;
+    if opens_urls || has_new_policy || after.allows_public_uploads && !before.allows_public_uploads {
+        check_public_name(name)?;
+    }
+    let opens = opens_urls || after.has_releases() && !before.has_releases();
     let default_days = after.lock.and_then(|lock| lock.default_retention).map(|default| default.period.days());
     let is_strong = may_be_strong && !after.is_eventual;
     if block.block_acls && opens || block.block_policy && has_new_policy {
@@ -48,6 +51,16 @@ pub(super) fn check_change(before: &BucketConfig, after: &BucketConfig, may_be_s
     } else {
         Ok(())
     }
+}
+
+/// Checks that the objects of a bucket with this name can have public URLs.
+pub(crate) fn check_public_name(name: &str) -> Result<(), Error> {
+    if has_plain_urls(name) {
+        return Ok(());
+    }
+    Err(Error::BucketState(format!(
+        "Nothing in the bucket {name} can be public, because a node has routes of its own below /{name}/. Use a bucket with another name."
+    )))
 }
 
 fn expires_releases(config: &BucketConfig) -> bool {

@@ -25,7 +25,7 @@ impl Node {
     /// Starts a node with these flags that joins this node's closed network, and waits until the two have met.
     pub fn add_member(&self, flags: &[&str]) -> Self {
         let member = Self::start(&[&["--join", &self.invitation()], flags].concat());
-        let knows = |node: &Self, other: &Self| node.read("/members").text().contains(other.id());
+        let knows = |node: &Self, other: &Self| node.read("/-/members").text().contains(other.id());
         crate::eventually("the two nodes have met", || knows(self, &member) && knows(&member, self));
         member
     }
@@ -44,13 +44,15 @@ impl Node {
     /// Starts a node with this node's secret, and waits until it has joined.
     pub fn add_peer(&self) -> Self {
         let peer = Self::start_with(Start { variables: self.variables_with_peer(self), ..Start::default() });
-        crate::eventually("the peer has joined", || peer.get("/readyz").status == 200 && self.read("/members").text().contains(peer.id()));
+        crate::eventually("the peer has joined", || {
+            peer.get("/readyz").status == 200 && self.read("/-/members").text().contains(peer.id())
+        });
         peer
     }
 
     /// An invitation for one node of this node's owner.
     pub fn invitation(&self) -> String {
-        let answer = self.as_admin("POST", "/invitations");
+        let answer = self.as_admin("POST", "/-/invitations");
         assert_eq!(answer.status, 201, "{}", answer.text());
         answer.json()["invitation"].as_str().unwrap().to_owned()
     }

@@ -306,13 +306,13 @@ impl Node {
     /// Makes this node and `other` known to each other.
     pub fn introduce(&self, other: &Self) {
         let body = serde_json::json!({"address": other.server.url}).to_string();
-        let answer = self.ask_with(&self.admin_key(), "POST", "/members", &[("content-type", "application/json")], Some(body.as_bytes()));
+        let answer = self.ask_with(&self.admin_key(), "POST", "/-/members", &[("content-type", "application/json")], Some(body.as_bytes()));
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
 
-    /// `GET /status`.
+    /// `GET /-/status`.
     pub fn status(&self) -> serde_json::Value {
-        self.read("/status").json()
+        self.read("/-/status").json()
     }
 
     /// A member of `GET /-/placement`.
@@ -447,7 +447,7 @@ impl Network {
 
 /// How many members a node believes alive, itself included.
 pub fn alive(node: &Node) -> usize {
-    let members = node.read("/members").json();
+    let members = node.read("/-/members").json();
     members["members"].as_array().unwrap().iter().filter(|member| member["state"] == "alive").count()
 }
 

@@ -131,7 +131,7 @@ impl Request {
             return request;
         }
         let query = random.pick(&["blob={guid}", "bucket={bucket}&key={key}", "bucket={bucket}&key={folder}/"]);
-        let mut request = Self::new("POST", authority, "/shares".to_owned());
+        let mut request = Self::new("POST", authority, "/-/shares".to_owned());
         request.query = vec![respell(random, &fill(query, victim))];
         request
     }

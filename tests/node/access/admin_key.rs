@@ -17,8 +17,8 @@ use crate::commands::middleman::{Hold, Middleman};
 #[test]
 fn a_local_client_needs_a_key_and_only_the_admin_key_gets_the_network_secret() {
     let node = Node::locked_with(&["--public-url", "https://files.example.org"]);
-    let expel = format!("/members/{GUID}/expel");
-    for path in ["/-/secret", "/-/keys", "/invitations", "/owners/ada/expel", &expel, "/-/placement?copies=1"] {
+    let expel = format!("/-/members/{GUID}/expel");
+    for path in ["/-/secret", "/-/keys", "/-/invitations", "/-/owners/ada/expel", &expel, "/-/placement?copies=1"] {
         node.post_with(path, &[], b"").problem(401);
     }
     for key in [ROOT, &node.issue(&["admin"])] {

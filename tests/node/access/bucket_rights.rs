@@ -105,7 +105,7 @@ fn a_node_shows_only_the_public_buckets_of_another_owner() {
     for path in paths_of(&id).iter().map(String::as_str).chain(["/~ada/files/a", "/~ada/files/"]) {
         assert_eq!(founder.read(path).problem(404), refusal, "{path}");
     }
-    founder.as_admin("POST", &format!("/shares?blob={id}")).problem(404);
+    founder.as_admin("POST", &format!("/-/shares?blob={id}")).problem(404);
     run(&ada, &["bucket", "public", "files"]);
     eventually("her bucket shows", || founder.get("/~ada/files/a").body == b"hers");
     founder.get("/files/a").problem(401);
@@ -152,7 +152,7 @@ fn only_the_read_right_includes_sharing() {
     for (may, status) in [("get:box", 403), ("get,list,write:box", 403), ("get,list", 403), ("read:box/in/", 201)] {
         let key = node.issue(&[may]);
         for query in ["bucket=box&key=in/a", "bucket=box&key=in/", &format!("blob={guid}")] {
-            assert_eq!(node.ask(&key, "POST", &format!("/shares?{query}")).status, status, "{may} {query}");
+            assert_eq!(node.ask(&key, "POST", &format!("/-/shares?{query}")).status, status, "{may} {query}");
         }
         for body in [r#"{"bucket": "box", "key": "in/a"}"#, r#"{"bucket": "box", "key": "in/"}"#] {
             let answer = node.ask_with(&key, "POST", "/-/links", &[("content-type", "application/json")], Some(body.as_bytes()));

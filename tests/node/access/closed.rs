@@ -32,7 +32,7 @@ pub(crate) fn join(printed: &str) -> Node {
 }
 
 pub(crate) fn states(node: &Node) -> Vec<String> {
-    let members = node.read("/members").json();
+    let members = node.read("/-/members").json();
     let mut states: Vec<_> =
         members["members"].as_array().unwrap().iter().map(|member| member["state"].as_str().unwrap().to_owned()).collect();
     states.sort();
@@ -90,7 +90,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
         say(kind, body).problem(403);
     }
     let address = json!({"address": founder.server.url}).to_string();
-    let refused = late.ask_with(&late.admin_key(), "POST", "/members", &[("content-type", "application/json")], Some(address.as_bytes()));
+    let refused = late.ask_with(&late.admin_key(), "POST", "/-/members", &[("content-type", "application/json")], Some(address.as_bytes()));
     assert!(refused.problem(409).contains("already been used"));
     assert_eq!((alive(&founder), alive(&member), alive(&late)), (2, 2, 1));
 }
@@ -153,9 +153,9 @@ fn an_expelled_node_is_out_for_good() {
 #[test]
 fn only_a_closed_network_has_invitations_and_they_are_for_at_least_one_node() {
     let (founder, open) = (Node::start(&["--closed"]), Node::alone());
-    assert_eq!(founder.as_admin("POST", "/invitations").status, 201);
-    assert!(open.as_admin("POST", "/invitations").problem(409).contains("--closed"));
-    assert!(founder.as_admin("POST", "/invitations?nodes=0").problem(400).contains("nodes"));
+    assert_eq!(founder.as_admin("POST", "/-/invitations").status, 201);
+    assert!(open.as_admin("POST", "/-/invitations").problem(409).contains("--closed"));
+    assert!(founder.as_admin("POST", "/-/invitations?nodes=0").problem(400).contains("nodes"));
 }
 
 /// A proxy on the node's machine adds this for a client that is not there.
@@ -170,12 +170,12 @@ fn a_client_without_a_key_gets_only_what_is_public_wherever_it_seems_to_be() {
         for path in ["/", "/healthz", "/readyz", "/-/assets/page.css", &public, &format!("{public}/versions")] {
             assert_eq!(node.get_with(path, &headers).status, 200, "{path} with {headers:?}");
         }
-        for path in ["/blobs", "/status", "/members", "/network", "/messages", "/metrics", "/events", &private] {
+        for path in ["/blobs", "/-/status", "/-/members", "/-/network", "/-/messages", "/metrics", "/-/events", &private] {
             node.get_with(path, &headers).problem(401);
         }
         node.put_with("/b.txt", &headers, b"x").problem(401);
     }
-    for path in ["/blobs", "/status", "/members", &private] {
+    for path in ["/blobs", "/-/status", "/-/members", &private] {
         assert_eq!(node.ask_with(&node.admin_key(), "GET", path, &[ELSEWHERE], None).status, 200, "{path}");
     }
     assert_eq!(node.ask_with(&node.admin_key(), "PUT", "/b.txt", &[ELSEWHERE], Some(b"x")).status, 201);

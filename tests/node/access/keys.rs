@@ -103,7 +103,7 @@ fn a_newcomer_that_has_not_had_the_ledger_yet_calls_no_key_wrong() {
 fn a_stream_ends_with_its_key() {
     let [node] = network();
     let key = node.issue(&["read"]);
-    let [mut events, mut messages] = ["/events", "/messages/stream"].map(|path| Events::open_as(&node.server, &key, path));
+    let [mut events, mut messages] = ["/-/events", "/-/messages/stream"].map(|path| Events::open_as(&node.server, &key, path));
     let happen = |text: &str| (node.upload("a.txt", text.as_bytes()), run(&node, &["say", text, "--wait"]));
     happen("before");
     events.next("record");
@@ -124,7 +124,7 @@ fn a_key_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_together(
     let key = first.issue_with(&json!({"may": ["write"], "bytes": 3000}));
     let form = |node: &Node| curl(&["--oauth2-bearer", &key, "-F", "file=0123456789;filename=a.txt", &node.url("/blobs")]);
     assert!(form(&first).starts_with("http"));
-    assert_eq!(first.ask(&key, "POST", "/messages").status, 202);
+    assert_eq!(first.ask(&key, "POST", "/-/messages").status, 202);
     let statuses = std::thread::scope(|scope| {
         [(); 8].map(|()| scope.spawn(|| first.ask(&key, "PUT", "/a.txt").status)).map(|upload| upload.join().unwrap())
     });
@@ -135,7 +135,8 @@ fn a_key_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_together(
     first.restart();
     eventually("the other node knows", || second.read("/-/keys").json()["keys"][0]["used"] == used);
     let chunked = curl(&["--oauth2-bearer", &key, "-H", "Transfer-Encoding: chunked", "-d", "123456", &second.url("/blobs")]);
-    for said in [first.ask(&key, "PUT", "/a.txt").problem(403), second.ask(&key, "POST", "/messages").problem(403), form(&second), chunked]
+    for said in
+        [first.ask(&key, "PUT", "/a.txt").problem(403), second.ask(&key, "POST", "/-/messages").problem(403), form(&second), chunked]
     {
         assert!(said.contains(&format!("remaining quota of {} bytes", 3000 - used)), "{said}");
     }
@@ -241,7 +242,7 @@ fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_
     assert!(call(&guest, "grants", &nothing) == nothing && call(&guest, "grants", &revocation) == nothing);
     assert_eq!(node.ask(&key, "GET", "/blobs").status, 200);
     let status = |path| send("GET", &format!("{guest}{path}"), &[], None).status;
-    assert_eq!(["/status", "/blobs", "/members", "/-/keys"].map(status), [200, 401, 401, 401]);
+    assert_eq!(["/-/status", "/blobs", "/-/members", "/-/keys"].map(status), [200, 401, 401, 401]);
     call(&own, "grants", &revocation);
     assert!(node.ask(&key, "GET", "/blobs").problem(401).contains("revoked"), "the same message from an own node has an effect");
 }
@@ -271,7 +272,7 @@ fn a_key_for_one_bucket_sees_no_other_in_lists_and_events() {
     let scopes = [&["read:app"][..], &["write:app/in/", "read:other"], &["read:unknown"], &["metrics"], &["read"]];
     assert_eq!(scopes.map(names), ["app", "app other", "", "", "app app-2 other"]);
 
-    let mut events = Events::open_as(&node.server, &node.issue(&["read:app/in/"]), "/events");
+    let mut events = Events::open_as(&node.server, &node.issue(&["read:app/in/"]), "/-/events");
     node.as_admin("PATCH", "/-/buckets/other?public=true");
     node.upload("loose.txt", b"x");
     for hidden in ["/other/in/a", "/app-2/in/a", "/app/out/a", "/app/inside"] {
@@ -314,7 +315,7 @@ fn a_key_that_a_browser_adds_by_itself_changes_nothing_from_another_origin() {
     let [node] = network();
     let (key, blob) = (node.issue(&["admin"]), node.upload("a.txt", b"a"));
     let before = (node.root(), node.read("/-/keys").text());
-    let share = format!("/shares?blob={}", blob.trim_start_matches("/blobs/"));
+    let share = format!("/-/shares?blob={}", blob.trim_start_matches("/blobs/"));
     let status = |method, path: &str, origin: &str| {
         let request = ["-u", &key, "-X", method, "-H", "Content-Type: application/json", "-d", r#"{"may": ["admin"]}"#, &node.url(path)];
         curl(&[&["-o", "/dev/null", "-w", "%{http_code}", "-H", &format!("Origin: {origin}")][..], &request].concat())

@@ -42,7 +42,7 @@ fn a_parallel_guesser_gets_few_tries_and_locks_out_nobody_else() {
         assert_eq!(status(&begin(&node, key, "HEAD /-/whoami", from)), 200, "{from}");
     }
 
-    assert_eq!((node.ask("nobody:secret", "GET", "/status").status, node.get("/app/k?share=forged").status), (401, 403));
+    assert_eq!((node.ask("nobody:secret", "GET", "/-/status").status, node.get("/app/k?share=forged").status), (401, 403));
     assert_eq!(metric(&node, "failed_logins_total"), 33);
     assert_logged(log.path(), &json!({"target": "audit", "level": "WARN", "client": "192.0.2.1", "root_key": true}));
 }
@@ -60,16 +60,16 @@ fn the_log_names_the_client_and_its_key_but_no_secret() {
     logged(json!({"target": "audit", "message": "refused", "key": key_id(&key), "status": 403, "error": "right"}));
     node.get("/app?list-type=2");
     logged(json!({"target": "audit", "key": null, "operation": "ListObjectsV2", "error": "AccessDenied"}));
-    node.ask("root:a-wrong-secret", "GET", "/status");
+    node.ask("root:a-wrong-secret", "GET", "/-/status");
     logged(json!({"target": "audit", "key": null, "rejected_key": "root", "error": "wrong-key"}));
-    node.ask("correct-horse-battery:root", "GET", "/status");
+    node.ask("correct-horse-battery:root", "GET", "/-/status");
 
-    let link = node.ask(&key, "POST", "/shares?bucket=app&key=k").json()["url"].as_str().unwrap().to_owned();
+    let link = node.ask(&key, "POST", "/-/shares?bucket=app&key=k").json()["url"].as_str().unwrap().to_owned();
     let token = link.split_once("share=").unwrap().1;
     node.get(&format!("/app/k?share={token}"));
     logged(json!({"key": format!("link:{}", key_id(&key)), "status": 200}));
-    node.ask(&key, "DELETE", &format!("/%73hares/{token}"));
-    logged(json!({"target": "audit", "method": "DELETE", "path": "/shares/TOKEN", "status": 204}));
+    node.ask(&key, "DELETE", &format!("/-/%73hares/{token}"));
+    logged(json!({"target": "audit", "method": "DELETE", "path": "/-/shares/TOKEN", "status": 204}));
 
     node.as_admin("POST", "/-/secret");
     logged(json!({"target": "audit", "level": "WARN", "key": key_id(&admin), "path": "/-/secret"}));
@@ -122,11 +122,11 @@ fn the_audit_log_says_what_was_shared_changed_or_unlocked() {
     s3("PUT", "/vault", &[("x-amz-bucket-object-lock-enabled", "true")]);
     node.issue(&["read:vault/in/"]);
     logged(json!({"target": "audit", "path": "/-/keys", "change": "read:vault/in/"}));
-    node.ask(ROOT, "POST", "/shares?bucket=vault&key=in/");
-    logged(json!({"target": "audit", "path": "/shares", "subject": "/vault/in/"}));
+    node.ask(ROOT, "POST", "/-/shares?bucket=vault&key=in/");
+    logged(json!({"target": "audit", "path": "/-/shares", "subject": "/vault/in/"}));
     node.as_admin("PATCH", "/-/buckets/vault?public=true&prefix=www/");
     logged(json!({"target": "audit", "path": "/-/buckets/vault", "change": "public=true&prefix=www/", "status": 200}));
-    node.as_admin("POST", "/scrub?share=secret-token");
+    node.as_admin("POST", "/-/scrub?share=secret-token");
     s3("PUT", "/vault?acl", &[("x-amz-acl", "private")]);
     logged(json!({"target": "audit", "operation": "PutBucketAcl", "change": "public=false"}));
 

@@ -21,9 +21,9 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
     for refused in [ada.write(&ours, b"mine"), second.as_admin("DELETE", &ours), founder.as_admin("DELETE", &hers)] {
         assert!(refused.problem(403).contains("another owner"));
     }
-    assert!(ada.as_admin("POST", "/invitations?owner=bob").problem(403).contains("founder"));
-    assert!(ada.as_admin("POST", &format!("/members/{}/expel", founder.id())).problem(403).contains("founder"));
-    assert!(founder.as_admin("POST", "/invitations?owner=ada").problem(400).contains("already"));
+    assert!(ada.as_admin("POST", "/-/invitations?owner=bob").problem(403).contains("founder"));
+    assert!(ada.as_admin("POST", &format!("/-/members/{}/expel", founder.id())).problem(403).contains("founder"));
+    assert!(founder.as_admin("POST", "/-/invitations?owner=ada").problem(400).contains("already"));
     run(&second, &["say", "hello", "--wait"]);
     eventually("her message is delivered", || run(&founder, &["history"]).contains("hello"));
     assert_eq!(voters(&founder), 1);

@@ -85,10 +85,18 @@ fn the_root_key_adds_no_node_and_changes_no_placement() {
     let guess = Peers { addresses: vec![node.server.authority().to_owned()], secret: new_secret() };
     assert_serves_nothing(&Node::start_with(Start { variables: guess.variables(), ..Start::default() }), "secret");
 
-    let (issued, forget) = (node.issue(&["admin"]), format!("/members/{}", other.id()));
+    let (issued, forget) = (node.issue(&["admin"]), format!("/-/members/{}", other.id()));
     let expel = format!("{forget}/expel");
-    let changes =
-        ["/-/secret", "/invitations", "/members", "/-/backup", "/-/placement?copies=1", "/-/placement?drain=true", "/-/recover", &expel];
+    let changes = [
+        "/-/secret",
+        "/-/invitations",
+        "/-/members",
+        "/-/backup",
+        "/-/placement?copies=1",
+        "/-/placement?drain=true",
+        "/-/recover",
+        &expel,
+    ];
     for key in [ROOT, &issued] {
         for (method, path) in changes.map(|path| ("POST", path)).into_iter().chain([("DELETE", forget.as_str())]) {
             assert!(node.ask(key, method, path).problem(403).contains("admin key"), "{method} {path}");

@@ -58,14 +58,14 @@ fn a_client_that_takes_all_it_can_leaves_room_for_another_key() {
     drop(uploads);
     wait_until_used(&node, "uploads", 0);
 
-    let message = begin(&node, &greedy, "POST /messages", "content-length: 60000\r\n");
+    let message = begin(&node, &greedy, "POST /-/messages", "content-length: 60000\r\n");
     wait_until_used(&node, "body_bytes", 60_000);
     drop(message);
 
     // The file is larger than the buffers of a connection, so a zip ends only if its client reads.
     assert_eq!(node.write("/site/large", &noise(16 << 20, 1)).status, 201);
     assert_eq!(node.as_admin("PATCH", "/-/buckets/site?public=true&listable=true").status / 100, 2);
-    let link = node.ask(&other, "POST", "/shares?bucket=app&key=").json()["url"].as_str().unwrap().to_owned();
+    let link = node.ask(&other, "POST", "/-/shares?bucket=app&key=").json()["url"].as_str().unwrap().to_owned();
     let zips = hog(&node, "", "GET /site/?zip");
     assert_eq!(zips.len(), 9);
     assert_eq!(node.ask(&other, "GET", "/app/?zip").status, 200);
@@ -73,7 +73,7 @@ fn a_client_that_takes_all_it_can_leaves_room_for_another_key() {
     drop(zips);
     wait_until_used(&node, "zips", 0);
 
-    let streams = hog(&node, &greedy, "GET /events");
+    let streams = hog(&node, &greedy, "GET /-/events");
     assert_eq!(streams.len(), 48, "three quarters of the requests in progress");
     wait_until_used(&node, "event_streams", 48);
     assert_eq!(node.ask(&other, "GET", "/app/k").status, 200);
@@ -91,5 +91,5 @@ fn a_client_that_takes_all_it_can_leaves_room_for_another_key() {
 #[test]
 fn a_json_body_has_a_time_limit() {
     let node = Node::start(&["--no-bootstrap", "--client-idle", "1"]);
-    assert_eq!(status(&begin(&node, "", "POST /members", "content-type: application/json\r\ncontent-length: 100\r\n")), 408);
+    assert_eq!(status(&begin(&node, "", "POST /-/members", "content-type: application/json\r\ncontent-length: 100\r\n")), 408);
 }

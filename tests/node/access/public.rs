@@ -1,6 +1,7 @@
 //! Tests what a locked node shows to clients without a key: public blobs, buckets and prefixes.
 
 use gossip_cdn_cluster::{Answer, Node};
+use serde_json::json;
 
 /// The path and query of the link in the answer to an upload.
 fn link_in(node: &Node, answer: &Answer) -> String {
@@ -90,4 +91,59 @@ fn a_public_prefix_shows_nothing_outside_itself() {
     assert_eq!(["www/", "www", ""].map(|prefix| node.get(&format!("/app?list-type=2&prefix={prefix}")).status), [200, 403, 403]);
     assert_eq!(node.read("/app/www/missing").text(), "unshared", "a key that may read 404.html gets it");
     node.ask(&node.issue(&["read:app/www2/"]), "GET", "/app/www2/missing").problem(404);
+}
+
+#[test]
+fn public_buckets_with_the_names_of_routes_serve_their_files_and_lists() {
+    let node = Node::locked();
+    let below_the_dash = ["events", "messages", "status", "members", "network", "shares", "invitations", "owners", "scrub"];
+    for bucket in below_the_dash.into_iter().chain(["healthz", "readyz", "metrics", "openapi.json"]) {
+        for key in ["pre/k", "stream"] {
+            assert_eq!(link_in(&node, &node.write(&format!("/{bucket}/{key}"), key.as_bytes())), format!("/{bucket}/{key}"));
+        }
+        node.get(&format!("/{bucket}/pre/k")).problem(401);
+        configure(&node, &format!("{bucket}?public=true&listable=true"));
+        for key in ["pre/k", "stream"] {
+            assert_eq!(node.get(&format!("/{bucket}/{key}")).text(), key, "{bucket}");
+        }
+        assert!(node.get(&format!("/{bucket}/")).text().contains("stream"), "{bucket}");
+        assert!(node.get(&format!("/{bucket}?list-type=2")).text().contains("<Key>pre/k</Key>"), "{bucket}");
+    }
+    node.get("/metrics").problem(401);
+    assert!(node.get("/openapi.json").json()["paths"].is_object());
+}
+
+#[test]
+fn every_route_is_below_the_dash_or_one_of_the_few_that_stay() {
+    let api = Node::alone().get("/openapi.json").json();
+    let others = ["/", "/{file_name}", "/{bucket}/{key}", "/blobs", "/healthz", "/readyz", "/metrics", "/openapi.json"];
+    for path in api["paths"].as_object().unwrap().keys() {
+        assert!(path.starts_with("/-/") || path.starts_with("/blobs/") || others.contains(&path.as_str()), "{path} hides a bucket");
+    }
+}
+
+#[test]
+fn a_bucket_whose_urls_lead_to_routes_cannot_be_made_public() {
+    let node = Node::locked();
+    for bucket in ["blobs", "gossip", "minio"] {
+        let path = format!("/-/buckets/{bucket}");
+        // No bucket is created as a public one, and the parameter must not be ignored.
+        node.as_admin("PUT", &format!("{path}?public=true")).problem(400);
+        node.as_admin("GET", &path).problem(404);
+        node.write(&format!("{path}/k"), b"private");
+        for query in ["public=true", "public=true&prefix=www/", "public_uploads=true"] {
+            assert!(node.as_admin("PATCH", &format!("{path}?{query}")).problem(409).contains("another name"), "{query}");
+        }
+        let statement =
+            json!({"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": format!("arn:aws:s3:::{bucket}/*")});
+        let policy = json!({"Version": "2012-10-17", "Statement": [statement]}).to_string();
+        let acl = ("x-amz-acl", "public-read");
+        for (target, header, body) in [("/k", acl, "public"), ("?acl", acl, ""), ("?policy", ("content-type", "application/json"), &policy)]
+        {
+            let answer = node.ask_with(&node.admin_key(), "PUT", &format!("/{bucket}{target}"), &[header], Some(body.as_bytes()));
+            assert!(answer.status == 409 && answer.text().contains("another name"), "{target}: {}", answer.text());
+        }
+        node.get(&format!("{path}/k")).problem(401);
+        assert_eq!(node.read(&format!("{path}/k")).text(), "private");
+    }
 }

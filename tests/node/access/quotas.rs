@@ -122,7 +122,7 @@ fn a_key_pays_for_the_record_of_every_write() {
     assert_eq!([(); 2].map(|()| cost("PUT", "/-/buckets/app", &[], "")), [(201, 512 + 3), (200, 0)]);
     assert_eq!(cost("PUT", &format!("/app/{long}"), &[jpeg, ("expires", &long)], ""), (201, 512 + 10 + 1000 + 7 + 1000));
     assert_eq!(cost("PUT", &format!("/app/{long}"), &[jpeg, ("if-none-match", "*")], "x"), (412, 0));
-    assert_eq!(cost("POST", "/messages", &[jpeg], ""), (202, 512 + 10));
+    assert_eq!(cost("POST", "/-/messages", &[jpeg], ""), (202, 512 + 10));
     let file = "--b\r\nContent-Disposition: form-data; name=f; filename=a\r\nContent-Type: image/jpeg\r\n\r\nx\r\n";
     let form =
         |files| cost("POST", "/blobs", &[("content-type", "multipart/form-data; boundary=b")], &format!("{}--b--\r\n", file.repeat(files)));

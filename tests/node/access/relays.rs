@@ -34,7 +34,7 @@ fn a_relay_joins_only_members_and_opens_none_of_the_clients_apis() {
 
     let (caller, authority) = (guest.clone(), at_relay.to_owned());
     let base = guest.towards(move || caller.through(&authority, target));
-    eventually("a member may read the status", || send("GET", &format!("{base}/status"), &[], None).status == 200);
+    eventually("a member may read the status", || send("GET", &format!("{base}/-/status"), &[], None).status == 200);
     let bearer = format!("Bearer {admin}");
     for (method, path) in [("GET", "/blobs"), ("GET", "/"), ("POST", "/-/secret"), ("POST", "/gossip/other"), ("GET", "/b?uploads")] {
         let headers = [("authorization", bearer.as_str()), ("x-amz-date", "20260101T000000Z")];

@@ -13,8 +13,8 @@ fn with_a_root_key_strangers_neither_read_nor_overwrite_nor_delete() {
         node.get("/backups/k").problem(401);
         node.put("/backups/k", b"x").problem(401);
         node.delete("/backups/k").problem(401);
-        node.post_with("/messages", &[], b"x").problem(401);
-        node.post_with("/scrub", &[], b"").problem(401);
+        node.post_with("/-/messages", &[], b"x").problem(401);
+        node.post_with("/-/scrub", &[], b"").problem(401);
         for wrong in ["admin:wrong", "admin:", "long-secret", ":long-secret", "gossip:gossip-cdn"] {
             node.ask(wrong, "DELETE", "/backups/k").problem(401);
         }
@@ -57,12 +57,12 @@ fn nothing_that_another_node_knows_gets_the_network_secret() {
         eventually("both nodes know the key", || [&founder, &stolen].iter().all(|node| node.read("/-/keys").text().contains(key_id(&key))));
         assert_eq!([&founder, &stolen].map(|node| node.ask(&key, "PUT", "/a.txt").status), [201; 2]);
         assert!(founder.ask(&key, "POST", "/-/secret").problem(403).contains("admin key"));
-        for path in ["/invitations".to_owned(), format!("/members/{}/expel", stolen.id())] {
+        for path in ["/-/invitations".to_owned(), format!("/-/members/{}/expel", stolen.id())] {
             assert!(founder.ask(&key, "POST", &path).problem(403).contains("admin key"));
         }
     }
     assert!(founder.ask(ROOT, "POST", "/-/secret").problem(403).contains("admin key"));
     founder.ask(&stolen.admin_key(), "POST", "/-/secret").problem(401);
     stolen.as_admin("POST", "/-/secret").problem(409);
-    assert_eq!([founder.ask(ROOT, "POST", "/invitations").status, founder.as_admin("POST", "/-/secret").status], [403, 200]);
+    assert_eq!([founder.ask(ROOT, "POST", "/-/invitations").status, founder.as_admin("POST", "/-/secret").status], [403, 200]);
 }

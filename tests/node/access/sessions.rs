@@ -28,7 +28,7 @@ fn a_session_has_the_rights_of_its_key_but_cannot_renew_itself_or_take_the_netwo
         assert!(!session.contains(key.split_once(':').unwrap().1));
         assert_eq!(node.ask(&session, "GET", "/-/whoami").json(), node.ask(&key, "GET", "/-/whoami").json());
         assert_eq!(node.ask(&session, "GET", "/app/a?x-id=GetObject").text(), "a");
-        for path in ["/-/sessions", "/-/secret", "/-/backup", "/invitations", "/invitations?owner=ada"] {
+        for path in ["/-/sessions", "/-/secret", "/-/backup", "/-/invitations", "/-/invitations?owner=ada"] {
             node.ask(&session, "POST", path).problem(403);
         }
     }
@@ -69,7 +69,7 @@ fn a_stream_ends_with_its_session() {
     let node = Node::locked();
     for key in [ROOT.to_owned(), node.admin_key(), node.issue(&["read"])] {
         let session = begin(&node, &key);
-        let mut events = Events::open_as(&node.server, &session, "/events");
+        let mut events = Events::open_as(&node.server, &session, "/-/events");
         node.upload("a.txt", b"before");
         events.next("record");
         assert_eq!(node.ask(&session, "DELETE", "/-/sessions").status, 204);
@@ -83,7 +83,7 @@ fn a_stream_ends_with_its_session() {
 fn a_stream_without_events_ends_with_its_session_too() {
     let node = Node::locked();
     let session = begin(&node, ROOT);
-    let messages = Events::open_as(&node.server, &session, "/messages/stream");
+    let messages = Events::open_as(&node.server, &session, "/-/messages/stream");
     assert_eq!(node.ask(&session, "DELETE", "/-/sessions").status, 204);
     assert!(messages.end().contains("expired or was revoked"));
 }

@@ -7,9 +7,9 @@ use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise, root_key_variabl
 use crate::access::keys::network;
 use crate::api::expected::GUID;
 
-/// Creates a shared link with this query for `POST /shares`. Returns its path and query.
+/// Creates a shared link with this query for `POST /-/shares`. Returns its path and query.
 pub(crate) fn share(node: &Node, key: &str, query: &str) -> String {
-    let answer = node.ask(key, "POST", &format!("/shares?{query}"));
+    let answer = node.ask(key, "POST", &format!("/-/shares?{query}"));
     assert_eq!(answer.status, 201, "{}", answer.text());
     answer.json()["url"].as_str().unwrap().strip_prefix(&node.server.url).unwrap().to_owned()
 }
@@ -24,7 +24,7 @@ fn token_of(link: &str) -> &str {
 }
 
 fn unshare(node: &Node, key: &str, link: &str) -> Answer {
-    node.ask(key, "DELETE", &format!("/shares/{}", token_of(link)))
+    node.ask(key, "DELETE", &format!("/-/shares/{}", token_of(link)))
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
     second.put(&link, b"x").problem(401);
     second.delete(&link).problem(401);
 
-    let short = first.as_admin("POST", &format!("/shares?blob={}&seconds=2", blob.trim_start_matches("/blobs/"))).json();
+    let short = first.as_admin("POST", &format!("/-/shares?blob={}&seconds=2", blob.trim_start_matches("/blobs/"))).json();
     let (link, until) = (short["url"].as_str().unwrap().strip_prefix(&first.server.url).unwrap(), short["until"].as_str().unwrap());
     let end = humantime::parse_rfc3339(until).unwrap();
     eventually("it ends", || {
@@ -150,7 +150,7 @@ fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
     open("/-/buckets/app?prefix=trip/").problem(401);
     node.put(&format!("/app/trip/a.txt?share={token}"), b"x").problem(401);
     for wider in ["", "trips/", "unshared.txt"] {
-        node.ask(&node.issue(&["read:app/trip/"]), "POST", &format!("/shares?bucket=app&key={wider}")).problem(403);
+        node.ask(&node.issue(&["read:app/trip/"]), "POST", &format!("/-/shares?bucket=app&key={wider}")).problem(403);
     }
 }
 
@@ -223,7 +223,7 @@ fn a_link_has_the_public_url_and_the_file_name() {
         (format!("blob={GUID}"), format!("/blobs/{GUID}/my%20report.pdf")),
         ("bucket=app&key=docs/my%20plan.txt".to_owned(), "/app/docs/my%20plan.txt".to_owned()),
     ] {
-        let answer = node.as_admin("POST", &format!("/shares?{query}")).json();
+        let answer = node.as_admin("POST", &format!("/-/shares?{query}")).json();
         let link = answer["url"].as_str().unwrap().strip_prefix("https://files.example.org").unwrap();
         assert_eq!((link.split_once('?').unwrap().0, &*node.get(link).text(), &answer["private"]), (&*path, "a", &true.into()));
     }

@@ -31,7 +31,7 @@ fn serves(nodes: &[Node]) {
     for node in nodes {
         let blob = node.upload("a.txt", node.id().as_bytes());
         eventually("a blob is everywhere", || nodes.iter().all(|other| other.get(&blob).body == node.id().as_bytes()));
-        let said = node.post_with("/messages?channel=ordered&timeout=30", &[("content-type", "text/plain")], b"a");
+        let said = node.post_with("/-/messages?channel=ordered&timeout=30", &[("content-type", "text/plain")], b"a");
         assert_eq!(said.status, 201, "{}", said.text());
     }
 }
@@ -76,7 +76,7 @@ fn members_that_do_not_exist_keep_nobody_from_talking_and_outlast_no_restart() {
     network.nodes.truncate(1);
     network.nodes[0].server.kill();
     network.nodes[0].restart();
-    assert!(network.nodes[0].get("/members").json()["members"].as_array().is_some_and(|members| members.len() < 1000));
+    assert!(network.nodes[0].get("/-/members").json()["members"].as_array().is_some_and(|members| members.len() < 1000));
 }
 
 #[test]

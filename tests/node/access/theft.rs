@@ -32,7 +32,7 @@ fn after_the_secret_is_replaced_a_stolen_folder_neither_joins_nor_reads() {
     let (key, ids) = (nodes[0].issue(&["admin"]), Vec::from_iter(nodes.iter().map(|node| node.id().to_owned())));
     assert_eq!(nodes[0].write("/app/before", b"before").status, 201);
     // A callback that fails during the founding hides a member for a while. The thief would not ask it for its new key.
-    eventually("no member has relays", || !nodes[2].read("/members").text().contains("relays"));
+    eventually("no member has relays", || !nodes[2].read("/-/members").text().contains("relays"));
     nodes[2].server.terminate();
     assert!(Command::new("cp").arg("-a").args([&nodes[2].data, loot.path()]).status().unwrap().success());
     nodes[2].restart();
@@ -51,7 +51,7 @@ fn after_the_secret_is_replaced_a_stolen_folder_neither_joins_nor_reads() {
     let thief = Node::start_as(&loot.path().join("data"), Start { variables: old.variables(), ..Start::default() });
     eventually("the thief is refused", || thief.status()["refusals"].as_object().is_some_and(|refusals| refusals.len() >= 2));
     assert!(thief.read("/app/after").status != 200 && thief.read(&blob).status != 200);
-    assert!(nodes.iter().all(|node| !node.read("/members").text().contains(at(&thief))));
+    assert!(nodes.iter().all(|node| !node.read("/-/members").text().contains(at(&thief))));
 
     nodes[1].lose_disk();
     nodes[1].restart();
@@ -100,7 +100,7 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
     const HARMLESS: &[&str] = &["store.json", "store.sums", "payloads", "partial", "uploads", "lock", "newcomer", "traffic.redb"];
     let node = Node::locked();
     let (mut stolen, key) = (node.add_peer(), node.issue(&["admin"]));
-    eventually("it knows the key", || stolen.ask(&key, "GET", "/status").status == 200);
+    eventually("it knows the key", || stolen.ask(&key, "GET", "/-/status").status == 200);
     stolen.upload("large", &vec![1; 1 << 20]);
     let texts = [&key, &stolen.admin_key(), ROOT].map(|key| key.split_once(':').unwrap().1.to_owned());
     stolen.server.terminate();
@@ -113,7 +113,7 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
     }
     let said = run(at(&node), &["member", "expel", stolen.id().split_at(8).0, "--yes"]).expect(0).said;
     assert!(SECRETS.iter().filter_map(|secret| secret.remedy).all(|remedy| said.contains(remedy)), "{said}");
-    node.ask(&key, "GET", "/status").problem(401);
+    node.ask(&key, "GET", "/-/status").problem(401);
     assert!(run(at(&node), &["doctor"]).text().contains("replace the secret"));
     assert_eq!(closed::states(&node), ["alive", "expelled"]);
 }

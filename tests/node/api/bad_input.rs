@@ -134,7 +134,7 @@ fn a_page_of_another_origin_can_neither_upload_nor_delete() {
         let request = format!("{method} {path} HTTP/1.1\r\nhost: evil.example\r\ncontent-length: 1\r\nconnection: close\r\n\r\nb");
         send_raw(node.server.authority(), request.as_bytes())
     };
-    for (method, path) in [("PUT", "/c.txt"), ("DELETE", &path), ("GET", &path), ("GET", "/status"), ("POST", "/gossip/exchange")] {
+    for (method, path) in [("PUT", "/c.txt"), ("DELETE", &path), ("GET", &path), ("GET", "/-/status"), ("POST", "/gossip/exchange")] {
         assert!(rebound(method, path).starts_with("HTTP/1.1 421"), "{method} {path}");
     }
     let allowed = Node::start(&["--no-bootstrap", "--allow-origin", "http://evil.example", "--host", "node.example"]);
@@ -151,8 +151,8 @@ fn without_a_key_nothing_is_written_to_a_locked_node() {
     assert!(answer.header("www-authenticate").starts_with("Bearer"));
     node.ask("root:wrong", "PUT", "/a.txt").problem(401);
     node.delete(UNKNOWN).problem(401);
-    node.delete(&format!("/members/{}", node.id())).problem(401);
-    node.post_with("/members", &[("content-type", "application/json")], b"{\"address\":\"http://127.0.0.1:1\"}").problem(401);
+    node.delete(&format!("/-/members/{}", node.id())).problem(401);
+    node.post_with("/-/members", &[("content-type", "application/json")], b"{\"address\":\"http://127.0.0.1:1\"}").problem(401);
     assert_eq!(node.status()["records"], 0);
     assert_eq!(node.ask(gossip_cdn_cluster::ROOT, "PUT", "/a.txt").status, 201);
 }
@@ -167,8 +167,8 @@ fn the_frameworks_own_errors_are_problems_too() {
     node.get("/blobs?after=nonsense").problem(400);
     node.get("/blobs?order=size").problem(400);
     let json = [("content-type", "application/json")];
-    node.post_with("/members", &json, b"{").problem(400);
-    node.post_with("/members", &json, b"{\"address\":\"nonsense\"}").problem(400);
+    node.post_with("/-/members", &json, b"{").problem(400);
+    node.post_with("/-/members", &json, b"{\"address\":\"nonsense\"}").problem(400);
     node.put("/a.txt?copies=x", b"a").problem(400);
     let request_id = node.get(UNKNOWN);
     assert_eq!(request_id.json()["request_id"], request_id.header("x-request-id"));
@@ -180,7 +180,7 @@ fn an_address_to_meet_that_does_not_answer_is_202_and_one_of_another_cluster_409
     let other = Node::start(&["--no-bootstrap", "--cluster", "other"]);
     let introduce = |address: &str| {
         let body = serde_json::json!({"address": address}).to_string();
-        node.post_with("/members", &[("content-type", "application/json")], body.as_bytes())
+        node.post_with("/-/members", &[("content-type", "application/json")], body.as_bytes())
     };
     assert_eq!(introduce("http://127.0.0.1:1").status, 202);
     assert!(introduce(&other.server.url).problem(409).contains("other"));

@@ -84,7 +84,7 @@ fn head_equals_get_without_the_body_and_reads_no_payload() {
         let (head, get) = (node.head(path), node.get(path));
         assert_eq!((head.status, head.body.len(), get.status), (status, 0, status), "{path}");
     }
-    for path in ["/", "/blobs", "/status", "/members", "/healthz", "/readyz", "/metrics", "/openapi.json"] {
+    for path in ["/", "/blobs", "/-/status", "/-/members", "/healthz", "/readyz", "/metrics", "/openapi.json"] {
         let (head, get) = (node.head(path), node.get(path));
         assert_eq!((head.status, head.body.len()), (200, 0), "{path}");
         assert_eq!(head.header("content-type"), get.header("content-type"), "{path}");
@@ -167,7 +167,7 @@ fn scripts_of_other_origins_may_read_blobs_and_nothing_else() {
         }
     }
     assert_eq!(node.get_with(&format!("/blobs/{GUID}"), &[from]).header("access-control-allow-origin"), "*", "a 404 too");
-    let closed = ["/", "/blobs", "/status", "/members", "/metrics", "/openapi.json", "/healthz"].map(ToOwned::to_owned);
+    let closed = ["/", "/blobs", "/-/status", "/-/members", "/metrics", "/openapi.json", "/healthz"].map(ToOwned::to_owned);
     for path in closed.into_iter().chain(["versions", "holders", "qr"].map(|kind| format!("{path}/{kind}"))) {
         let answer = node.get_with(&path, &[from]);
         assert_eq!(answer.status, 200, "{path}");

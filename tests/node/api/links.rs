@@ -145,7 +145,7 @@ fn links_are_under_the_public_url_whose_page_may_write() {
     let page = [("origin", "https://files.example"), ("accept", "application/json")];
     let uploaded = node.put_with("/a.txt", &page, b"text");
     assert!(uploaded.json()["url"].as_str().unwrap().starts_with("https://files.example/blobs/"));
-    assert_eq!(node.get_with("/status", &[("host", "files.example")]).status, 200);
+    assert_eq!(node.get_with("/-/status", &[("host", "files.example")]).status, 200);
     node.put_with("/a.txt", &[("origin", "https://other.example")], b"text").problem(403);
 }
 

@@ -12,8 +12,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("delete", "/-/sessions"),
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
-    ("delete", "/members/{id}"),
-    ("delete", "/shares/{token}"),
+    ("delete", "/-/members/{id}"),
+    ("delete", "/-/shares/{token}"),
     ("delete", "/{bucket}/{key}"),
     ("get", "/"),
     ("get", "/-/admin-key"),
@@ -62,21 +62,21 @@ const ROUTES: &[(&str, &str)] = &[
     ("get", "/blobs/{id}/qr"),
     ("get", "/blobs/{id}/versions"),
     ("get", "/blobs/{id}/{name}"),
-    ("get", "/events"),
+    ("get", "/-/events"),
     ("get", "/healthz"),
-    ("get", "/members"),
-    ("get", "/messages"),
-    ("get", "/messages/stream"),
-    ("get", "/messages/{id}"),
+    ("get", "/-/members"),
+    ("get", "/-/messages"),
+    ("get", "/-/messages/stream"),
+    ("get", "/-/messages/{id}"),
     ("get", "/metrics"),
-    ("get", "/network"),
+    ("get", "/-/network"),
     ("get", "/openapi.json"),
     ("get", "/-/placement"),
     ("get", "/-/disks"),
     ("put", "/-/disks"),
     ("delete", "/-/disks"),
     ("get", "/readyz"),
-    ("get", "/status"),
+    ("get", "/-/status"),
     ("get", "/{bucket}/{key}"),
     ("head", "/blobs/{id}"),
     ("head", "/blobs/{id}/{name}"),
@@ -88,11 +88,11 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/-/backup"),
     ("post", "/-/secret"),
     ("post", "/blobs"),
-    ("post", "/invitations"),
-    ("post", "/members"),
-    ("post", "/members/{id}/expel"),
-    ("post", "/messages"),
-    ("post", "/owners/{name}/expel"),
+    ("post", "/-/invitations"),
+    ("post", "/-/members"),
+    ("post", "/-/members/{id}/expel"),
+    ("post", "/-/messages"),
+    ("post", "/-/owners/{name}/expel"),
     ("post", "/-/buckets/{bucket}/restore"),
     ("post", "/-/placement"),
     ("post", "/-/purges"),
@@ -102,8 +102,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("get", "/-/dropped"),
     ("post", "/-/sessions"),
     ("post", "/-/versions/{bucket}"),
-    ("post", "/scrub"),
-    ("post", "/shares"),
+    ("post", "/-/scrub"),
+    ("post", "/-/shares"),
     ("post", "/-/links"),
     ("get", "/-/links"),
     ("delete", "/-/links/{id}"),
@@ -113,7 +113,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("put", "/-/buckets/{bucket}"),
     ("put", "/blobs/{id}"),
     ("put", "/blobs/{id}/{name}"),
-    ("put", "/messages/history/{id}"),
+    ("put", "/-/messages/history/{id}"),
     ("put", "/{bucket}/{key}"),
     ("put", "/{file_name}"),
 ];
@@ -160,7 +160,7 @@ fn everything_described_is_answered_by_its_route() {
         let filled = filled.replace("{bucket}", "assets").replace("{key}", "css/app.css").replace("{token}", "x");
         node.put("/assets/css/app.css", b"x");
         assert!(!filled.contains('{'), "a parameter that this test does not know: {path}");
-        if path == "/events" {
+        if path == "/-/events" {
             // This stream cannot be refused. That it opens shows that its route answers.
             drop(gossip_cdn_cluster::Events::open(&node.server, &path, None));
             continue;
@@ -203,7 +203,7 @@ fn every_operation_says_what_it_answers_and_every_reference_leads_somewhere() {
 #[test]
 fn a_wrong_method_is_405_with_the_right_ones_and_no_described_one_is() {
     let node = Node::alone();
-    for (path, allowed) in [("/status", "GET"), ("/members", "POST"), (&format!("/blobs/{GUID}"), "DELETE"), ("/blobs", "POST")] {
+    for (path, allowed) in [("/-/status", "GET"), ("/-/members", "POST"), (&format!("/blobs/{GUID}"), "DELETE"), ("/blobs", "POST")] {
         let answer = send("PATCH", &node.url(path), &[], Some(b"x"));
         answer.problem(405);
         let methods: Vec<&str> = answer.header("allow").split(',').map(str::trim).collect();

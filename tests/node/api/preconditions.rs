@@ -208,7 +208,7 @@ fn an_operation_that_evaluates_no_preconditions_refuses_them() {
         }
         // The path of a restore looks like that of an object.
         let restore = ("POST", "/-/buckets/app/restore?at=2020-01-01T00:00:00Z");
-        for (method, path) in [("PATCH", "/-/buckets/app?public=true"), ("PUT", "/-/buckets/other"), ("POST", "/scrub"), restore] {
+        for (method, path) in [("PATCH", "/-/buckets/app?public=true"), ("PUT", "/-/buckets/other"), ("POST", "/-/scrub"), restore] {
             assert!(send(method, &node.url(path), &[condition], Some(b"")).problem(400).contains("preconditions"), "{path}");
         }
     }

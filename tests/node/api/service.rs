@@ -41,7 +41,7 @@ fn status_has_the_fields_that_programs_rely_on() {
 fn members_are_listed_with_the_node_itself() {
     let network = Network::of(2);
     for node in &network.nodes {
-        let told = node.get("/members").json();
+        let told = node.get("/-/members").json();
         let members = told["members"].as_array().unwrap();
         assert_eq!(members.len(), 2, "{told}");
         for member in members {
@@ -61,7 +61,7 @@ fn two_nodes_are_introduced_by_hand() {
     let (a, b) = (Node::alone(), Node::alone());
     assert_eq!((alive(&a), alive(&b)), (1, 1));
     let introduce = |address: &str| {
-        a.post_with("/members", &[("content-type", "application/json")], serde_json::json!({ "address": address }).to_string().as_bytes())
+        a.post_with("/-/members", &[("content-type", "application/json")], serde_json::json!({ "address": address }).to_string().as_bytes())
     };
     let met = introduce(&b.server.url);
     assert_eq!(met.status, 200, "{}", met.text());
@@ -73,7 +73,7 @@ fn two_nodes_are_introduced_by_hand() {
     for nonsense in ["", "b", "127.0.0.1:1", "ftp://127.0.0.1", "http://127.0.0.1:1/path", "http://a b"] {
         introduce(nonsense).problem(400);
     }
-    a.post_with("/members", &[("content-type", "application/json")], b"{}").problem(400);
+    a.post_with("/-/members", &[("content-type", "application/json")], b"{}").problem(400);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn metrics_are_text_for_prometheus_and_their_counters_move() {
 fn every_answer_has_a_request_id_and_a_sane_one_of_the_client_is_kept() {
     let node = Node::alone();
     let mut made = std::collections::BTreeSet::new();
-    for path in ["/", "/blobs", "/status", PATH, "/blobs/x", "/nothing/here", "/healthz"] {
+    for path in ["/", "/blobs", "/-/status", PATH, "/blobs/x", "/nothing/here", "/healthz"] {
         let answer = node.get(path);
         let id = answer.header("x-request-id").to_owned();
         assert!(!id.is_empty(), "{path}");
@@ -156,7 +156,7 @@ fn a_locked_node_takes_uploads_deletes_and_members_only_with_the_exact_key() {
         ("PUT", "/", Some(b"a")),
         ("POST", "/blobs", Some(b"a")),
         ("PUT", PATH, Some(b"a")),
-        ("POST", "/members", Some(b"{\"address\":\"http://127.0.0.1:1\"}")),
+        ("POST", "/-/members", Some(b"{\"address\":\"http://127.0.0.1:1\"}")),
         ("DELETE", PATH, None),
     ];
     for (method, path, body) in writes {
@@ -167,14 +167,14 @@ fn a_locked_node_takes_uploads_deletes_and_members_only_with_the_exact_key() {
             assert!(answer.header("www-authenticate").starts_with("Bearer"), "{method} {path}");
         }
         send(method, &node.url(path), &[json], body).problem(401);
-        let key = if path == "/members" { node.admin_key() } else { ROOT.to_owned() };
+        let key = if path == "/-/members" { node.admin_key() } else { ROOT.to_owned() };
         for shown in [&format!("Bearer {key}"), &format!("bearer {key}")] {
             // A second delete finds a deleted blob.
             let answer = send(method, &node.url(path), &[json, ("authorization", shown)], body);
             assert!(matches!(answer.status, 200..=204 | 410), "{method} {path}: {}", answer.status);
         }
     }
-    for path in ["/", "/blobs", "/status", "/members", "/healthz", "/readyz", "/metrics", "/openapi.json"] {
+    for path in ["/", "/blobs", "/-/status", "/-/members", "/healthz", "/readyz", "/metrics", "/openapi.json"] {
         let answer = node.ask(ROOT, "GET", path);
         assert!(answer.status == 200 && !answer.text().contains(ROOT.split_once(':').unwrap().1), "{path}");
     }

@@ -38,7 +38,7 @@ fn the_name_of_a_bucket_leads_to_that_bucket_and_to_nothing_else() {
     }
     let get = |path: &str| node.get_with(path, &[SITE]);
     assert_eq!([get("/").text(), get("/status").text()], ["/site/index.html", "/site/status"]);
-    for path in ["/members", "/-/buckets", "/other/a", "/other?list-type=2", &node.upload("a.txt", b"x")] {
+    for path in ["/-/members", "/-/buckets", "/other/a", "/other?list-type=2", &node.upload("a.txt", b"x")] {
         assert_eq!(get(path).text(), "/site/404.html", "{path}");
     }
     for (method, path) in [("PUT", "/other/a"), ("PUT", "/other/a?x-id=PutObject"), ("POST", "/blobs"), ("POST", "/gossip/members")] {

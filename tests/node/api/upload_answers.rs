@@ -177,8 +177,8 @@ fn a_body_that_does_not_match_its_content_md5_writes_nothing() {
     for refused in [
         node.post_with("/blobs", &[FORM], &file(b"abd")),
         node.post_with("/blobs", &[FORM, of_abc], &file(b"abc")),
-        node.post_with("/messages", &[of_abc], b"abd"),
-        node.post_with("/members", &[("content-type", "application/json"), of_abc], br#"{"address": "http://127.0.0.1:1"}"#),
+        node.post_with("/-/messages", &[of_abc], b"abd"),
+        node.post_with("/-/members", &[("content-type", "application/json"), of_abc], br#"{"address": "http://127.0.0.1:1"}"#),
     ] {
         assert!(refused.problem(400).contains("Content-MD5"), "{}", refused.text());
     }

@@ -50,7 +50,7 @@ fn writers_that_dribble_are_cut_and_leave_nothing_behind() {
         (begin(&node, "PUT /dribbles.bin", &body), &b"x"[..]),
         (begin(&node, "POST /blobs", chunked), b"1\r\nx\r\n"),
         (begin(&node, "POST /blobs", form), b"-"),
-        (begin(&node, "POST /messages", chunked), b"1\r\nx\r\n"),
+        (begin(&node, "POST /-/messages", chunked), b"1\r\nx\r\n"),
     ]
     .map(|(stream, drop)| (stream, drop, Vec::new()));
     for (stream, drop, answer) in &mut writers {

@@ -105,7 +105,7 @@ fn an_applications_user_may_have_the_root_keys_name_and_locks_nobody_out() {
         assert!((0..10).all(|guess| status(&format!("root:guess-{guess}")) == 200));
         status(ROOT) == 200
     });
-    assert_eq!(node.ask(ROOT, "GET", "/status").status, 200);
+    assert_eq!(node.ask(ROOT, "GET", "/-/status").status, 200);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_stranger_cannot_purge_and_a_url_has_few_variants() {
 fn a_guest_is_no_home_and_its_purges_are_its_own() {
     let (origin, version) = Origin::with_versions();
     let founder = origin.behind(Node::locked());
-    let invitation = founder.as_admin("POST", "/invitations?owner=ada").json();
+    let invitation = founder.as_admin("POST", "/-/invitations?owner=ada").json();
     let guest = Node::start(&["--join", invitation["invitation"].as_str().unwrap()]);
     eventually("the two have met", || [&founder, &guest].iter().all(|node| alive(node) == 2));
     guest.apply_site("www", &format!("files = 'bucket'\n{}", origin.site()));

@@ -96,7 +96,7 @@ fn only_the_nodes_of_the_shield_zone_fetch_what_is_shared() {
     let origin = Origin::start(|_, wire| wire.respond(200, FRESH, "page"));
     let far = Node::locked_with(&["--zone", "far"]);
     let near = far.add_member(&["--zone", "near"]);
-    eventually("each knows the other's zone", || alive(&near) == 2 && far.read("/members").text().contains("near"));
+    eventually("each knows the other's zone", || alive(&near) == 2 && far.read("/-/members").text().contains("near"));
     far.apply_site("www", &format!("origins.app.shield = 'near'\n{}", origin.site()));
     for (number, node) in (0..12).zip([&far, &near].into_iter().cycle()) {
         assert_eq!(get(node, &format!("/{number}")).text(), "page");

@@ -96,7 +96,7 @@ fn an_upload_at_one_node_of_a_demo_is_read_at_the_others_and_a_demo_goes_on_wher
         }
         blobs.push((path, first));
     }
-    let page = send("GET", &format!("{}/network", demo.bootstrap), &[], None).json();
+    let page = send("GET", &format!("{}/-/network", demo.bootstrap), &[], None).json();
     assert_eq!(page["nodes"].as_array().unwrap().len(), 3, "{page}");
     let ids: Vec<String> = demo.ids().into_iter().map(str::to_owned).collect();
     demo.interrupt();

@@ -161,7 +161,7 @@ fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
     for remedy in ["port 443 of that host must reach this node", "this machine trusts and can reach the certificate authority"] {
         let node = authority.node(0);
         eventually(remedy, || authority.has_logged(remedy));
-        assert_eq!((authority.shown(&node), send("GET", &format!("{}/status", node.url), &[], None).status), (None, 200));
+        assert_eq!((authority.shown(&node), send("GET", &format!("{}/-/status", node.url), &[], None).status), (None, 200));
         assert_eq!(expiry(&node), 0);
         assert!(doctor_misses_a_certificate(&node));
         authority.stop();

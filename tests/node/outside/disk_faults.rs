@@ -56,7 +56,7 @@ fn a_disk_that_copies_have_filled_still_takes_every_record() {
     let later = other.upload("later.bin?copies=1", &noise(MIB, 99));
     eventually("it hears of a later write", || is_known(&small, &later));
     check(&small, &[(later, noise(MIB, 99))]);
-    assert_eq!(small.post_with("/messages", &[("content-type", "text/plain")], b"a").status / 100, 2);
+    assert_eq!(small.post_with("/-/messages", &[("content-type", "text/plain")], b"a").status / 100, 2);
     assert!(small.status()["payload_bytes"].as_u64().unwrap() > 8 * MIB as u64, "it did take copies");
 }
 
@@ -101,7 +101,7 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
     let ballast = node.folder().join("ballast");
     std::fs::write(&ballast, vec![1; 16 * MIB]).unwrap();
     // The node serves and deletes what it has. Records of other nodes wait, and messages are refused.
-    node.post_with("/messages", &[("content-type", "text/plain")], b"a").problem(507);
+    node.post_with("/-/messages", &[("content-type", "text/plain")], b"a").problem(507);
     let later = other.upload("later.txt?copies=1", b"later");
     for (path, bytes) in &stored {
         eventually("a blob is at the other node", || other.get(path).body == *bytes);
@@ -127,7 +127,7 @@ fn heals(is_journal_there: bool) {
     let folder = tempfile::tempdir().unwrap();
     let mut node = on_small_disk(&folder, "40m", &["--no-bootstrap", "--found", "--reserve", "0"]);
     let mut stored = vec![(node.upload("a.bin", &noise(2 * MIB, 1)), noise(2 * MIB, 1)), (node.upload("b.txt", b"b"), b"b".to_vec())];
-    let say = |node: &Node| node.post_with("/messages", &[("content-type", "text/plain")], &vec![b'a'; 60_000]);
+    let say = |node: &Node| node.post_with("/-/messages", &[("content-type", "text/plain")], &vec![b'a'; 60_000]);
     let mut said = Vec::new();
     if is_journal_there {
         said.push(say(&node).json()["id"].as_str().unwrap().to_owned());
@@ -164,7 +164,7 @@ fn heals(is_journal_there: bool) {
     assert!(say(&node).status < 300);
     check(&node, &stored);
     for id in &said {
-        eventually("a message that was taken is there", || node.get(&format!("/messages/{id}")).status == 200);
+        eventually("a message that was taken is there", || node.get(&format!("/-/messages/{id}")).status == 200);
     }
     assert!(node.server.terminate().success());
 }

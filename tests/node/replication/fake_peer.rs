@@ -207,7 +207,7 @@ fn junk_in_an_answer_is_counted_and_changes_nothing() {
     // A node seldom calls an address that has never answered, so the fake peer answers one exchange first.
     fake.meet(&node);
     eventually("it is exchanged with", || {
-        node.get("/network").json()["exchanges"].as_array().is_some_and(|exchanges| !exchanges.is_empty())
+        node.get("/-/network").json()["exchanges"].as_array().is_some_and(|exchanges| !exchanges.is_empty())
     });
     for junk in ["not json", "{}", &json!({"v": VERSION, "c": "gossip-cdn", "n": "x", "i": 1, "b": {}}).to_string()] {
         let before = counted(&node, "malformed");
@@ -256,7 +256,7 @@ fn bad_messages_are_refused_each_in_its_way_and_change_nothing() {
     assert_eq!(send("GET", &node.url("/gossip/exchange"), &[], None).status, 405);
 
     assert_eq!(node.root(), root);
-    assert_eq!(node.get("/members").json()["members"].as_array().unwrap().len(), 1);
+    assert_eq!(node.get("/-/members").json()["members"].as_array().unwrap().len(), 1);
     assert!(counted(&node, "malformed") >= 6, "{}", node.get("/metrics").text());
     assert!(counted(&node, "foreign") >= 2);
     assert!(node.status()["misbehaviour"].to_string().contains("127.0.0.1"), "counted by sender: {}", node.status());
@@ -293,7 +293,7 @@ fn the_next_version_is_understood_whatever_fields_it_adds() {
         assert!(post(kind, VERSION + 2, body.clone()).problem(426).contains("one release at a time"));
         assert_eq!(post(kind, VERSION + 1, body).status, 200);
     }
-    assert_eq!(node.get("/members").json()["members"].as_array().unwrap().len(), 2);
+    assert_eq!(node.get("/-/members").json()["members"].as_array().unwrap().len(), 2);
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn doctor_names_a_member_that_has_skipped_a_version_until_it_is_put_back() {
     let introduction = json!({"address": fake.url}).to_string();
     // More often than the node would call an unverified address by itself.
     for _ in 0..10 {
-        let refused = node.post_with("/members", &[("content-type", "application/json")], introduction.as_bytes());
+        let refused = node.post_with("/-/members", &[("content-type", "application/json")], introduction.as_bytes());
         assert!(refused.problem(409).contains("one release at a time"));
     }
 

@@ -6,7 +6,7 @@ const UNKNOWN: &str = "67e55044-10b1-826f-9247-bb680e5fe0c8";
 
 /// The state in which a node sees another.
 fn state(node: &Node, id: &str) -> String {
-    let members = node.get("/members").json();
+    let members = node.get("/-/members").json();
     let found = members["members"].as_array().unwrap().iter().find(|member| member["id"] == id);
     found.map_or_else(String::new, |member| member["state"].as_str().unwrap().to_owned())
 }
@@ -20,7 +20,7 @@ fn forget(node: &Node, ids: &[&str]) -> (Option<i32>, String) {
 fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
     let mut network = Network::of(3);
     let gone = network.nodes[2].id().to_owned();
-    let path = format!("/members/{gone}");
+    let path = format!("/-/members/{gone}");
     let live = network.nodes[0].delete(&path).problem(409);
     assert!(live.contains("stop it") && live.contains(&gone), "{live}");
     assert!(network.nodes[2].server.terminate().success());
@@ -57,6 +57,6 @@ fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
     let (code, said) = forget(node, &[UNKNOWN, &dead]);
     assert!(code == Some(3) && said.contains(UNKNOWN), "{said}");
     assert_eq!(forget(node, &["nonsense"]).0, Some(3), "no member has that name");
-    node.delete(&format!("/members/{UNKNOWN}")).problem(404);
-    node.delete("/members/nonsense").problem(400);
+    node.delete(&format!("/-/members/{UNKNOWN}")).problem(404);
+    node.delete("/-/members/nonsense").problem(400);
 }

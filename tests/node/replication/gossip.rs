@@ -137,7 +137,7 @@ fn a_node_that_stops_says_so_and_one_that_dies_is_found_out() {
     let mut network = Network::of(3);
     let (stopped, died) = (network.nodes[1].id().to_owned(), network.nodes[2].id().to_owned());
     let state = |node: &Node, id: &str| {
-        let members = node.get("/members").json();
+        let members = node.get("/-/members").json();
         let found = members["members"].as_array().unwrap().iter().find(|member| member["id"] == *id).cloned();
         found.unwrap()["state"].as_str().unwrap().to_owned()
     };
@@ -170,7 +170,7 @@ fn a_blob_is_read_through_a_node_that_does_not_have_its_bytes_yet() {
 fn the_bootstrap_shows_who_exchanges_with_whom() {
     let network = Network::of(3);
     eventually("the exchanges are shown", || {
-        let shown = send("GET", &format!("{}/network", network.bootstrap.url), &[], None).json();
+        let shown = send("GET", &format!("{}/-/network", network.bootstrap.url), &[], None).json();
         shown["nodes"].as_array().unwrap().len() == 3 && shown["exchanges"].as_array().unwrap().len() >= 3
     });
 }
@@ -211,7 +211,7 @@ fn a_bootstrap_node_that_comes_back_is_joined_again() {
     std::fs::remove_dir_all(&data).unwrap();
     let again = Server::start(gossip_cdn_cluster::bootstrap_command().args(["--listen", &listen, "--data"]).arg(&data));
     eventually("the node has registered again", || {
-        let members = send("GET", &format!("{}/members", again.url), &[], None).json();
+        let members = send("GET", &format!("{}/-/members", again.url), &[], None).json();
         members["members"].as_array().unwrap().iter().any(|member| member["id"] == node.id() && member["state"] == "alive")
     });
 }

@@ -26,7 +26,7 @@ pub(crate) fn listed(node: &Node, flag: &str) -> BTreeSet<String> {
 }
 
 fn is_dead(node: &Node, id: &str) -> bool {
-    node.get("/members").json()["members"].as_array().unwrap().iter().any(|member| member["id"] == id && member["state"] == "dead")
+    node.get("/-/members").json()["members"].as_array().unwrap().iter().any(|member| member["id"] == id && member["state"] == "dead")
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn a_folder_that_was_copied_makes_two_nodes_and_neither_loses_anything() {
 
 /// Sends a message. A node that is taking a new key refuses it, and accepts it under the new key.
 fn say(node: &Node, text: &str, query: &str) {
-    let post = || node.post_with(&format!("/messages{query}"), &[("content-type", "text/plain")], text.as_bytes());
+    let post = || node.post_with(&format!("/-/messages{query}"), &[("content-type", "text/plain")], text.as_bytes());
     let mut answer = post();
     if answer.status == 503 {
         let problem = answer.problem(503);
@@ -78,7 +78,7 @@ fn say(node: &Node, text: &str, query: &str) {
 
 /// The bodies of the delivered messages, sorted.
 fn bodies(node: &Node) -> Vec<String> {
-    let page = node.get("/messages?limit=1000").json();
+    let page = node.get("/-/messages?limit=1000").json();
     let messages = page["messages"].as_array().cloned().unwrap_or_default();
     let mut bodies: Vec<String> = messages.iter().filter_map(|message| Some(message["body"].as_str()?.to_owned())).collect();
     bodies.sort();

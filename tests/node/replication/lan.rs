@@ -22,7 +22,7 @@ fn counter(node: &Node, name: &str) -> u64 {
 
 /// The state in which a node sees another.
 fn state(node: &Node, of: &Node) -> String {
-    let members = node.get("/members").json();
+    let members = node.get("/-/members").json();
     let found = members["members"].as_array().unwrap().iter().find(|member| member["id"] == of.id());
     found.map_or_else(String::new, |member| member["state"].as_str().unwrap().to_owned())
 }
@@ -90,7 +90,7 @@ fn another_cluster_on_the_same_segment_is_not_met() {
         eventually("it knows its own", || alive(node) == known);
         let before = counter(node, "heartbeats_ignored");
         eventually("it hears the others and ignores them", || counter(node, "heartbeats_ignored") > before + 10);
-        assert_eq!(node.get("/members").json()["members"].as_array().unwrap().len(), known);
+        assert_eq!(node.get("/-/members").json()["members"].as_array().unwrap().len(), known);
     }
 }
 
@@ -115,7 +115,7 @@ fn hostile_datagrams_change_nothing() {
     ];
     hostile.iter().for_each(|datagram| broadcast(&segment, datagram));
     eventually("all are ignored", || counter(&node, "heartbeats_ignored") >= hostile.len() as u64);
-    assert_eq!(node.get("/members").json()["members"].as_array().unwrap().len(), 1);
+    assert_eq!(node.get("/-/members").json()["members"].as_array().unwrap().len(), 1);
     assert_eq!((node.root(), counter(&node, "heartbeats_heard")), (root, 0));
 }
 

@@ -104,7 +104,7 @@ fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repe
         Some(payload) => node.put_with(&path(number), &[ONLY_NEW], payload).problem(503),
         None => send("DELETE", &node.url(&path(7)), &[("if-match", "*"), ("idempotency-key", "undecided")], None).problem(504),
     });
-    assert_eq!(node.get("/messages?status=pending").json()["messages"], serde_json::json!([]));
+    assert_eq!(node.get("/-/messages?status=pending").json()["messages"], serde_json::json!([]));
     network.nodes[1..].iter_mut().for_each(|node| node.server.kill());
     let node = &network.nodes[0];
     eventually("it misses the others", || alive(node) == 1);
@@ -142,10 +142,10 @@ fn a_repeated_request_gets_its_first_answer_also_after_a_restart() {
 fn conditional_writes_are_no_messages_and_leave_no_gap_between_them() {
     let node = Node::alone();
     assert_eq!(node.put_with(PATH, &[ONLY_NEW], b"secret").status, 201);
-    assert_eq!(node.post_with("/messages?channel=ordered", &[], b"public").json()["sequence"], 1);
-    assert_eq!(node.get("/messages").json()["messages"][0]["body"], "public");
+    assert_eq!(node.post_with("/-/messages?channel=ordered", &[], b"public").json()["sequence"], 1);
+    assert_eq!(node.get("/-/messages").json()["messages"][0]["body"], "public");
     assert_eq!(node.status()["history"]["messages"], 1);
-    assert_eq!(Events::open(&node.server, "/messages/stream?after=0", None).next("message").1["body"], "public");
+    assert_eq!(Events::open(&node.server, "/-/messages/stream?after=0", None).next("message").1["body"], "public");
 }
 
 #[test]

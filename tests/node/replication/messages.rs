@@ -25,11 +25,11 @@ fn voters(node: &Node) -> usize {
 }
 
 fn say(node: &Node, text: &str, query: &str) -> Answer {
-    node.post_with(&format!("/messages{query}"), &[("content-type", "text/plain")], text.as_bytes())
+    node.post_with(&format!("/-/messages{query}"), &[("content-type", "text/plain")], text.as_bytes())
 }
 
 fn history(node: &Node) -> Vec<Value> {
-    node.get("/messages?limit=1000").json()["messages"].as_array().cloned().unwrap_or_default()
+    node.get("/-/messages?limit=1000").json()["messages"].as_array().cloned().unwrap_or_default()
 }
 
 fn bodies(node: &Node) -> Vec<String> {
@@ -51,7 +51,7 @@ fn a_message_is_accepted_at_once_delivered_everywhere_and_numbered_alike() {
         let bodies = bodies(node);
         let place = |body: &str| bodies.iter().position(|found| found == body).expect("delivered");
         assert!(place("a question") < place("an answer"), "{bodies:?}");
-        let shown = node.get(&format!("/messages/{}", ordered.json()["id"].as_str().expect("named"))).json();
+        let shown = node.get(&format!("/-/messages/{}", ordered.json()["id"].as_str().expect("named"))).json();
         assert_eq!((shown["number"].as_u64(), shown["body"].as_str()), (Some(1), Some("a decision")));
         assert_eq!(node.status()["history"]["messages"], 3);
     }
@@ -64,7 +64,7 @@ fn who_was_answered_reads_the_message_at_once_as_delivered() {
         let node = &nodes[n % 3];
         let said = say(node, "a decision", "?channel=ordered").json();
         let (shown, last) = match n % 2 {
-            0 => (node.get(&format!("/messages/{}", said["id"].as_str().expect("named"))).json(), None),
+            0 => (node.get(&format!("/-/messages/{}", said["id"].as_str().expect("named"))).json(), None),
             _ => (history(node).pop().expect("it is there"), Some(n + 1)),
         };
         for field in ["id", "status", "slot", "number"] {
@@ -130,7 +130,7 @@ fn without_a_majority_a_message_stays_pending_and_is_delivered_when_one_is_back(
         assert_eq!(shown.len(), 2, "{shown:?}");
         for message in shown {
             assert!(message["status"] == "pending" && message["number"].is_null() && message["delivered"].is_null(), "{message}");
-            let path = format!("/messages/{}", message["id"].as_str().expect("named"));
+            let path = format!("/-/messages/{}", message["id"].as_str().expect("named"));
             assert_eq!(node.get(&path).json()["status"], "pending");
         }
         let status = node.status();
@@ -190,7 +190,7 @@ fn the_status_shows_what_is_under_way_and_how_often_each_signal_came() {
 
 /// The messages that a node knows and has not delivered.
 fn pending(node: &Node) -> Vec<Value> {
-    node.get("/messages?status=pending").json()["messages"].as_array().cloned().unwrap_or_default()
+    node.get("/-/messages?status=pending").json()["messages"].as_array().cloned().unwrap_or_default()
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn an_ordered_message_of_another_node_is_shown_as_pending_too() {
     let said = say(&nodes[1], "waits", "?channel=ordered&timeout=0").json();
     let id = said["id"].as_str().expect("named");
     eventually("it was handed over", || pending(&nodes[0]).iter().any(|message| message["id"] == id && message["body"] == "waits"));
-    let path = format!("/messages/{id}");
+    let path = format!("/-/messages/{id}");
     assert_eq!(nodes[0].get(&path).json()["status"], "pending", "a node that has it in memory only shows it");
     assert_eq!(pending(&nodes[1]).len(), 1);
     nodes[2].restart();
@@ -219,7 +219,7 @@ fn pending_messages_are_listed_in_pages() {
     let said: Vec<String> = (0..7).map(|n| say(&node, &n.to_string(), "").json()["id"].as_str().expect("named").to_owned()).collect();
     let (mut listed, mut after) = (Vec::new(), String::new());
     loop {
-        let page = node.get(&format!("/messages?status=pending&limit=3{after}")).json();
+        let page = node.get(&format!("/-/messages?status=pending&limit=3{after}")).json();
         let ids: Vec<String> =
             page["messages"].as_array().expect("a list").iter().filter_map(|message| Some(message["id"].as_str()?.to_owned())).collect();
         assert!(ids.len() <= 3);
@@ -228,8 +228,8 @@ fn pending_messages_are_listed_in_pages() {
         after = format!("&after={next}");
     }
     assert_eq!(listed, said);
-    node.get("/messages?status=pending&after=x").problem(400);
-    node.get("/messages?status=lost").problem(400);
+    node.get("/-/messages?status=pending&after=x").problem(400);
+    node.get("/-/messages?status=lost").problem(400);
 }
 
 #[test]
@@ -269,13 +269,13 @@ fn before_there_is_a_history_messages_are_kept_and_sent_when_one_is_founded() {
 fn a_reader_of_the_stream_misses_nothing_and_goes_on_where_it_was() {
     let (nodes, _bootstrap, _folder) = founded(1);
     say(&nodes[0], "before", "?wait=delivered");
-    let mut all = Events::open(&nodes[0].server, "/messages/stream?after=0", None);
+    let mut all = Events::open(&nodes[0].server, "/-/messages/stream?after=0", None);
     let (first, body) = all.next("message");
     assert_eq!(body["body"], "before");
     say(&nodes[0], "after", "?wait=delivered");
     assert_eq!(all.next("message").1["body"], "after");
     drop(all);
-    let mut again = Events::open(&nodes[0].server, "/messages/stream", Some(&first));
+    let mut again = Events::open(&nodes[0].server, "/-/messages/stream", Some(&first));
     assert_eq!(again.next("message").1["body"], "after", "it goes on behind the last event seen");
 }
 
@@ -294,7 +294,7 @@ fn a_reader_of_the_stream_that_stands_still_reads_why_it_is_dropped_and_goes_on_
     let (nodes, _bootstrap, _folder) = founded(1);
     let node = &nodes[0];
     let bodies = say_much(node);
-    let lazy = Events::open(&node.server, "/messages/stream?after=0", None);
+    let lazy = Events::open(&node.server, "/-/messages/stream?after=0", None);
     // This is longer than a reader may stall, and shorter than the time until its connection is cut.
     thread::sleep(Duration::from_secs(15));
     let text = lazy.end();
@@ -308,7 +308,7 @@ fn a_reader_of_the_stream_that_stands_still_reads_why_it_is_dropped_and_goes_on_
     let (rest, dropped) = text.rsplit_once("event: dropped\ndata: ").expect("it is told");
     let last = rest.rsplit_once("id: ").expect("with where to go on").1.trim();
     assert!(dropped.starts_with("The client read no events for 1") && dropped.contains(&format!("Last-Event-ID: {last}.")), "{dropped}");
-    let mut again = Events::open(&node.server, "/messages/stream", Some(last));
+    let mut again = Events::open(&node.server, "/-/messages/stream", Some(last));
     while read.len() < bodies.len() {
         read.push(again.next("message").1["body"].as_str().expect("text").to_owned());
     }
@@ -320,7 +320,7 @@ fn a_reader_of_the_stream_that_takes_nothing_is_cut_and_goes_on_where_it_was() {
     let node = &Node::start(&["--no-bootstrap", "--found", "--client-idle", "6"]);
     eventually("it votes", || voters(node) == 1);
     let bodies = say_much(node);
-    let mut lazy = Events::open(&node.server, "/messages/stream?after=0", None);
+    let mut lazy = Events::open(&node.server, "/-/messages/stream?after=0", None);
     let mut last = lazy.next("message").0;
     let start = std::time::Instant::now();
     while lazy.is_open_at_the_server() {
@@ -328,7 +328,7 @@ fn a_reader_of_the_stream_that_takes_nothing_is_cut_and_goes_on_where_it_was() {
         thread::sleep(Duration::from_millis(200));
     }
     assert!(start.elapsed() >= Duration::from_secs(5), "it was given its time: {:?}", start.elapsed());
-    let mut again = Events::open(&node.server, "/messages/stream", Some(&last));
+    let mut again = Events::open(&node.server, "/-/messages/stream", Some(&last));
     for body in &bodies[1..] {
         let (id, shown) = again.next("message");
         assert_eq!(shown["body"].as_str(), Some(body.as_str()), "the next one, each once");
@@ -343,28 +343,28 @@ fn what_is_wrong_is_said_and_changes_nothing() {
     let node = &nodes[0];
     say(node, &"a".repeat((64 << 10) + 1), "").problem(413);
     assert_eq!(say(node, &"a".repeat(64 << 10), "").status, 202);
-    let problem = node.post_with("/messages", &[("content-type", "text/plain")], b"\xff\xfe").problem(400);
+    let problem = node.post_with("/-/messages", &[("content-type", "text/plain")], b"\xff\xfe").problem(400);
     assert!(problem.contains("UTF-8"), "{problem}");
     assert!(say(node, "x", "?channel=fifo").problem(400).contains("`causal` or `ordered`"));
     say(node, "x", "?wait=forever").problem(400);
     say(node, "x", "?wait=delivered&timeout=-1").problem(400);
     let foreign = "1.53290693-da69-84b6-a0ea-0d38b50f5431";
-    assert!(node.get(&format!("/messages?after={foreign}")).problem(400).contains("53290693"), "it names the node");
-    node.get("/messages?after=x").problem(400);
+    assert!(node.get(&format!("/-/messages?after={foreign}")).problem(400).contains("53290693"), "it names the node");
+    node.get("/-/messages?after=x").problem(400);
     for (query, last) in [(format!("?after={foreign}"), None), (String::new(), Some(foreign))] {
         let headers: Vec<(&str, &str)> = last.map(|last| ("last-event-id", last)).into_iter().collect();
-        let detail = node.get_with(&format!("/messages/stream{query}"), &headers).problem(400);
+        let detail = node.get_with(&format!("/-/messages/stream{query}"), &headers).problem(400);
         assert!(detail.contains("53290693") && detail.contains(node.id()), "it names both nodes: {detail}");
     }
-    let json = node.post_with("/messages", &[("content-type", "application/json")], b"{\"a\": \xff}").problem(400);
+    let json = node.post_with("/-/messages", &[("content-type", "application/json")], b"{\"a\": \xff}").problem(400);
     assert!(json.contains("UTF-8"), "{json}");
     say(node, "x", "?status=new&channel=").problem(400);
-    let head = format!("POST /messages HTTP/1.1\r\nhost: {}\r\ncontent-length: 99999999\r\n\r\n", node.server.authority());
+    let head = format!("POST /-/messages HTTP/1.1\r\nhost: {}\r\ncontent-length: 99999999\r\n\r\n", node.server.authority());
     assert!(gossip_cdn_cluster::send_raw(node.server.authority(), head.as_bytes()).starts_with("HTTP/1.1 413"), "before it is read");
-    node.get("/messages/nothing").problem(400);
-    node.get("/messages/c1.53290693-da69-84b6-a0ea-0d38b50f5431").problem(404);
+    node.get("/-/messages/nothing").problem(400);
+    node.get("/-/messages/c1.53290693-da69-84b6-a0ea-0d38b50f5431").problem(404);
     eventually("the one that was right is delivered", || history(node).len() == 1);
-    let bytes = node.post_with("/messages?wait=delivered", &[("content-type", "image/png")], b"\xff\x00");
-    let shown = node.get(&format!("/messages/{}", bytes.json()["id"].as_str().expect("named"))).json();
+    let bytes = node.post_with("/-/messages?wait=delivered", &[("content-type", "image/png")], b"\xff\x00");
+    let shown = node.get(&format!("/-/messages/{}", bytes.json()["id"].as_str().expect("named"))).json();
     assert_eq!((shown["encoding"].as_str(), shown["body"].as_str()), (Some("base64"), Some("/wA=")));
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::api::expected::assert_recent;
 
 fn shown(at: &Node, of: &str) -> Value {
-    let map = at.get("/network").json();
+    let map = at.get("/-/network").json();
     map["nodes"].as_array().unwrap().iter().find(|node| node["id"] == of).cloned().unwrap_or_default()
 }
 
@@ -34,8 +34,8 @@ fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
             assert_eq!(node["self"] == true, of.id() == at.id(), "{node}");
             assert_recent(node["reported"].as_str().unwrap());
         }
-        eventually("an exchange is shown", || !at.get("/network").json()["exchanges"].as_array().unwrap().is_empty());
-        let map = at.get("/network").json();
+        eventually("an exchange is shown", || !at.get("/-/network").json()["exchanges"].as_array().unwrap().is_empty());
+        let map = at.get("/-/network").json();
         for exchange in map["exchanges"].as_array().unwrap() {
             assert!([&exchange["from"], &exchange["to"]].into_iter().any(|id| id == at.id()), "{exchange}");
             assert_recent(exchange["last_seen"].as_str().unwrap());

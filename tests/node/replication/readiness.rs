@@ -59,7 +59,7 @@ fn one_of_two_voters_is_ready_alone_but_not_for_strong_buckets() {
 fn assert_refused(node: &Node) {
     eventually("it says why it is not ready", || node.get("/readyz").text().contains("The network refuses this node"));
     let blob = "/blobs/5f0c3f4e-6f2b-4c57-9d7e-0a1b2c3d4e5f";
-    for (method, path) in [("PUT", "/a.txt"), ("PUT", blob), ("DELETE", blob), ("PUT", "/-/buckets/new"), ("POST", "/messages")] {
+    for (method, path) in [("PUT", "/a.txt"), ("PUT", blob), ("DELETE", blob), ("PUT", "/-/buckets/new"), ("POST", "/-/messages")] {
         let answer = node.ask_with(&node.admin_key(), method, path, &[], Some(b""));
         assert_eq!(answer.status, 503, "{method} {path}: {}", answer.text());
     }
@@ -73,7 +73,7 @@ fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
     let (mut restored, expelled) = (Node::start(&["--join", &invitation]), founder.add_member(&[]));
     eventually("the invited nodes are ready", || is_ready(&restored) && is_ready(&expelled));
     assert_refused(&Node::start(&["--join", &invitation]));
-    assert!(founder.as_admin("POST", &format!("/members/{}/expel", expelled.id())).status < 300);
+    assert!(founder.as_admin("POST", &format!("/-/members/{}/expel", expelled.id())).status < 300);
     assert_refused(&expelled);
     // This node knows the members, but they do not know its new key.
     restored.server.kill();
@@ -122,7 +122,7 @@ fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
     };
     eventually("it is ready", || is_ready(&node));
     check(200);
-    node.get_with("/status", &[("host", "unknown.example")]).problem(421);
+    node.get_with("/-/status", &[("host", "unknown.example")]).problem(421);
     for change in ["copies=1", "drain=true"] {
         assert_eq!(node.post_with(&format!("/-/placement?{change}"), &[], b"").status, 200);
     }

@@ -193,7 +193,7 @@ fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
     }
     assert!(run(at(node), &["doctor"]).expect(1).text().contains("gossip-cdn ls --lost"));
     node.get("/app/dir/large").problem(503);
-    eventually("the node is forgotten", || node.delete(&format!("/members/{gone}")).status == 204);
+    eventually("the node is forgotten", || node.delete(&format!("/-/members/{gone}")).status == 204);
     assert!(run(at(node), &["ls", "--lost"]).expect(0).said.contains("no other node is left"));
 
     assert_eq!([node.delete("/app/dir/large").status, node.delete(&loose).status], [204; 2]);

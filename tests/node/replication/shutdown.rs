@@ -112,7 +112,7 @@ fn a_part_waits_for_the_node_of_its_upload_until_that_node_is_forgotten() {
     assert_eq!(part.status, 200, "{}", part.text());
     eventually("the upload completes", || complete(node, &upload, &part).status == 200);
     assert!(home.server.terminate().success());
-    eventually("it is forgotten", || alive(node) == 2 && node.delete(&format!("/members/{}", home.id())).status == 204);
+    eventually("it is forgotten", || alive(node) == 2 && node.delete(&format!("/-/members/{}", home.id())).status == 204);
     for method in ["GET", "DELETE"] {
         assert!(s3(&node.server.url, method, &abandoned, b"").text().contains("NoSuchUpload"), "{method}");
     }

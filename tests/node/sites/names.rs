@@ -125,7 +125,7 @@ fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
 
     for node in [&with_site, &with_origin] {
         node.write("/app/a", b"a");
-        for path in ["/", "/status", "/app/a", "/app/a?x-id=GetObject"] {
+        for path in ["/", "/-/status", "/app/a", "/app/a?x-id=GetObject"] {
             let refusal = ask(node, "files.example.org", path);
             assert!(refusal.status == 421 && refusal.text().contains("gossip-cdn host add"), "{path}");
             assert_eq!(refusal.text().contains("<Message>"), path.contains("x-id"), "S3 clients show only errors in XML");

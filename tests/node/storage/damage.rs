@@ -223,7 +223,7 @@ fn a_scrub_that_was_interrupted_goes_on_where_it_was() {
     for seed in 0..3 {
         node.upload("large.bin", &noise(LARGE, 10 + 2 * seed));
     }
-    assert_eq!(node.post_with("/scrub", &[], b"").status, 202);
+    assert_eq!(node.post_with("/-/scrub", &[], b"").status, 202);
     eventually("it is under way", || node.status()["scrub"]["bytes"].as_u64().unwrap() > 0);
     assert_eq!(node.status()["scrub"]["running"], true);
     let begun = node.status()["scrub"]["begun"].clone();

@@ -60,7 +60,7 @@ fn a_node_killed_in_the_middle_of_500_writes_has_every_acknowledged_one() {
 /// Sends a message without panicking if the node dies. Returns the node's answer, if there is one.
 fn try_say(url: &str, query: &str, body: &str) -> Option<serde_json::Value> {
     let agent: ureq::Agent = ureq::Agent::config_builder().timeout_global(Some(PATIENCE)).build().into();
-    let mut response = agent.post(format!("{url}/messages{query}")).header("content-type", "text/plain").send(body).ok()?;
+    let mut response = agent.post(format!("{url}/-/messages{query}")).header("content-type", "text/plain").send(body).ok()?;
     serde_json::from_str(&response.body_mut().read_to_string().ok()?).ok()
 }
 
@@ -68,7 +68,7 @@ fn try_say(url: &str, query: &str, body: &str) -> Option<serde_json::Value> {
 fn delivered(node: &Node) -> Vec<(String, Option<u64>)> {
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
-        let page = node.get(&format!("/messages?limit=1000{after}")).json();
+        let page = node.get(&format!("/-/messages?limit=1000{after}")).json();
         let messages = page["messages"].as_array().unwrap();
         all.extend(messages.iter().map(|message| (message["body"].as_str().unwrap().to_owned(), message["number"].as_u64())));
         let Some(next) = page["next"].as_str() else { return all };
@@ -156,9 +156,9 @@ fn a_node_stops_though_a_write_waits_for_copies_that_nobody_will_make() {
         std::thread::spawn(move || gossip_cdn_cluster::send(method, &url, &[("accept", "application/json")], Some(b"x")))
     };
     let writing = send("PUT", "/x.bin?copies=2&timeout=300");
-    let saying = send("POST", "/messages?channel=ordered&timeout=300");
+    let saying = send("POST", "/-/messages?channel=ordered&timeout=300");
     eventually("the write is on disk", || node.get("/blobs").json()["blobs"].as_array().unwrap().len() == 1);
-    eventually("the message is on disk", || node.get("/messages?status=pending").json()["messages"].as_array().unwrap().len() == 1);
+    eventually("the message is on disk", || node.get("/-/messages?status=pending").json()["messages"].as_array().unwrap().len() == 1);
     let asked = Instant::now();
     assert!(node.server.terminate().success());
     assert!(asked.elapsed() < Duration::from_secs(8), "it waited for others: {:?}", asked.elapsed());

@@ -88,7 +88,7 @@ fn await_voters(nodes: &[&Node], count: usize) {
 }
 
 fn is_forgotten(node: &Node, id: &str) -> bool {
-    let members = node.read("/members").json();
+    let members = node.read("/-/members").json();
     members["members"].as_array().unwrap().iter().any(|member| member["id"] == id && member["state"] == "forgotten")
 }
 
@@ -127,7 +127,7 @@ fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_
     await_voters(&[&founder, &second, &third], 3);
     let mut promises = Promises::of(&[&founder, &third]);
     let (revoked, deleted, old_id) = (founder.issue(&["admin"]), founder.upload("public.txt", b"public"), third.id().to_owned());
-    eventually("the node knows both", || third.ask(&revoked, "GET", "/status").status == 200 && third.get(&deleted).status == 200);
+    eventually("the node knows both", || third.ask(&revoked, "GET", "/-/status").status == 200 && third.get(&deleted).status == 200);
     promises.back_up_under_load(&third, backup.path());
     founder.revoke(&revoked);
     assert_eq!(founder.as_admin("DELETE", &deleted).status, 204);
@@ -135,7 +135,7 @@ fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_
     promises.files.push(("/app/later".to_owned(), b"later".to_vec()));
 
     assert!(lose_and_restore(&mut third, backup.path()).contains("--join"));
-    let statuses = |node: &Node| [node.ask(&revoked, "GET", "/status").status, node.get(&deleted).status];
+    let statuses = |node: &Node| [node.ask(&revoked, "GET", "/-/status").status, node.get(&deleted).status];
     third.restart_with(&[]);
     assert_eq!(statuses(&third), [503, 503]);
     third.server.kill();
@@ -166,7 +166,7 @@ fn all_three_nodes_are_restored_and_one_recovery_brings_the_network_back() {
     nodes.iter_mut().for_each(Node::restart);
     assert!(nodes[1].ask(&promises.key, "GET", "/app/lock").problem(503).contains("restored"));
     eventually("the nodes have met", || {
-        nodes.iter().all(|node| nodes.iter().all(|other| node.read("/members").text().contains(other.id())))
+        nodes.iter().all(|node| nodes.iter().all(|other| node.read("/-/members").text().contains(other.id())))
     });
     assert!(run(at(&nodes[1]), &["doctor"]).expect(1).text().contains("recover --yes"));
     run(at(&nodes[1]), &["recover", "--yes"]).expect(0);

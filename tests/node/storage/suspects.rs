@@ -10,7 +10,7 @@ const SIZE: usize = 6 << 20;
 
 /// Lets a node find all its damage, without waiting for a repair.
 fn scrub(node: &Node) {
-    assert_eq!(node.post_with("/scrub", &[], b"").status, 202);
+    assert_eq!(node.post_with("/-/scrub", &[], b"").status, 202);
     eventually("the scrub has ended", || node.status()["scrub"]["running"] == false);
 }
 

@@ -52,12 +52,12 @@ fn busy() -> Busy {
     }
     let blob = node.upload("story.txt", b"Once upon a time").replace("/blobs/", "/#/blob/");
     let believed = |state: &str| {
-        let members = node.get("/members").json();
+        let members = node.get("/-/members").json();
         members["members"].as_array().unwrap().iter().any(|member| member["id"] == dead.id() && member["state"] == state)
     };
     eventually("they have met", || believed("alive"));
     dead.server.signal("KILL");
-    node.post_with("/messages", &[("content-type", "text/plain")], b"is anybody there?");
+    node.post_with("/-/messages", &[("content-type", "text/plain")], b"is anybody there?");
     node.introduce(&other);
     eventually("it is dead", || believed("dead"));
     drop(dead);

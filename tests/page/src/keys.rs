@@ -50,7 +50,7 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
     browser.says(".warning", "The key id or the secret is wrong");
     assert_eq!(browser.count("form [autocomplete=username], form [type=password][autocomplete=current-password]"), 2);
     assert_eq!(violations(&browser, &rules()), [""; 0]);
-    let challenge = browser.js_later("fetch('/status').then((answer) => arguments[0](answer.headers.get('www-authenticate')))");
+    let challenge = browser.js_later("fetch('/-/status').then((answer) => arguments[0](answer.headers.get('www-authenticate')))");
     assert_eq!(challenge, "Bearer realm=\"gossip-cdn\"", "a Basic challenge would open the browser's own dialog");
 
     for (id, secret) in [("root", "grüße:aus-der-ferne"), ("root:grüße:aus-der-ferne", ""), ("", "root:grüße:aus-der-ferne")] {
@@ -59,10 +59,10 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
         assert_eq!(browser.js("return [document.cookie, localStorage.length]", vec![]), json!(["", 0]));
         let stored = browser.js("return Object.values(sessionStorage).join()", vec![]);
         let stored = stored.as_str().unwrap();
-        assert!(!stored.contains("ferne") && node.ask(stored, "GET", "/status").status == 200, "{stored}");
+        assert!(!stored.contains("ferne") && node.ask(stored, "GET", "/-/status").status == 200, "{stored}");
         browser.press("Sign out");
         browser.says("h1", "Sign in");
-        eventually("the session has ended", || node.ask(stored, "GET", "/status").status == 401);
+        eventually("the session has ended", || node.ask(stored, "GET", "/-/status").status == 401);
         assert_eq!(browser.js("return sessionStorage.length", vec![]), 0);
     }
     assert_eq!(requests(&browser, "it.name.includes('ferne')"), [""; 0]);
@@ -131,7 +131,7 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
     let folder = node.url("/#/buckets/photos/trip/");
     browser.go(&folder);
     shows_picture(browser, ".tiles img");
-    assert_eq!(requests(browser, "it.name.includes('/shares?')").len(), 1, "one link serves all pictures");
+    assert_eq!(requests(browser, "it.name.includes('/-/shares?')").len(), 1, "one link serves all pictures");
     browser.says(".about", "private");
     browser.press_in_menu("Download as a zip");
     eventually("the archive is saved", || browser.downloaded("trip.zip").is_some());
@@ -256,7 +256,7 @@ fn an_open_node_that_other_machines_can_reach_shows_a_warning() {
     assert_eq!(texts(&browser, "#exposed, .account"), json!([]));
     // This node listens on loopback, so the status of an exposed node is simulated.
     browser.js(
-        "const real = fetch; window.fetch = async (path, options) => path === '/status' ? Response.json({ exposed: true }) : real(path, options); \
+        "const real = fetch; window.fetch = async (path, options) => path === '/-/status' ? Response.json({ exposed: true }) : real(path, options); \
          document.dispatchEvent(new Event('visibilitychange'))",
         vec![],
     );

@@ -54,7 +54,7 @@ fn what_has_the_focus_in_the_table_keeps_it() {
     browser.eventually("it is dead", &format!("document.querySelector('tr[data-id=\"{id}\"][data-state=dead] button')"));
     let other = network.nodes[1].id().to_owned();
     browser.js(
-        "const real = window.fetch; window.fetch = (path, ...rest) => { if (path === '/network') surveys += 1; return real(path, ...rest); };",
+        "const real = window.fetch; window.fetch = (path, ...rest) => { if (path === '/-/network') surveys += 1; return real(path, ...rest); };",
         vec![],
     );
     for focused in [format!("tr[data-id=\"{id}\"] button"), format!("tr[data-id=\"{other}\"] a")] {

@@ -60,7 +60,7 @@ fn until(start: Instant, what: &str, mut holds: impl FnMut() -> Result<bool, Bro
 
 /// The state in which a node sees another.
 fn state(client: &mut Client, id: &str) -> Result<String, Broken> {
-    let members: Value = serde_json::from_slice(&client.send("GET", "/members", &[])?.body)?;
+    let members: Value = serde_json::from_slice(&client.send("GET", "/-/members", &[])?.body)?;
     let member = members["members"].as_array().and_then(|members| members.iter().find(|member| member["id"] == *id));
     let member = member.ok_or_else(|| Broken::new(format!("{id} is not a member")))?;
     Ok(member["state"].as_str().unwrap_or_default().to_owned())

@@ -19,7 +19,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 /// Introduces the node at `address` to the client's node.
 pub(crate) fn introduce(client: &mut Client, address: &str) -> Result<(), Broken> {
     let body = serde_json::json!({"address": address}).to_string();
-    let status = client.post_json("/members", body.as_bytes())?.status;
+    let status = client.post_json("/-/members", body.as_bytes())?.status;
     claim(status == 200 || status == 202, || format!("{address} cannot be introduced: {status}"))
 }
 

@@ -161,9 +161,9 @@ impl Client {
         link(Answer { status, body })
     }
 
-    /// `GET /status`.
+    /// `GET /-/status`.
     pub(crate) fn status(&mut self) -> io::Result<serde_json::Value> {
-        Ok(serde_json::from_slice(&self.send("GET", "/status", &[])?.body)?)
+        Ok(serde_json::from_slice(&self.send("GET", "/-/status", &[])?.body)?)
     }
 }
 

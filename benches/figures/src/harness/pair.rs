@@ -47,7 +47,7 @@ impl Pair {
         introduce(&mut clients[0], &places.all()[1].address())?;
         acquainted(&mut clients, 2)?;
         wait("both vote", PATIENCE, || clients.iter_mut().try_fold(true, |all, client| Ok(all && voters(client)? == 2)))?;
-        let said = clients[0].send("POST", "/messages?wait=delivered", b"hello")?;
+        let said = clients[0].send("POST", "/-/messages?wait=delivered", b"hello")?;
         claim(said.status == 201, || format!("a message is not delivered: {}", said.status))?;
         let mut pair = Self { clients, places, _nodes: nodes, _folder: folder };
         let took = pair.agree()?;

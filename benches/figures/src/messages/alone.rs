@@ -44,7 +44,7 @@ fn take_turn(assembly: &Assembly) -> Result<Vec<Duration>, Broken> {
         for _ in 0..ONCE {
             go_on()?;
             let begin = Instant::now();
-            let answer = client.send("POST", "/messages?channel=ordered&wait=delivered&timeout=30", &[b'm'; SIZE])?;
+            let answer = client.send("POST", "/-/messages?channel=ordered&wait=delivered&timeout=30", &[b'm'; SIZE])?;
             claim(answer.status == 201, || format!("an ordered message was answered with {}", answer.status))?;
             took.push(begin.elapsed());
         }

@@ -54,7 +54,7 @@ impl Entry {
 /// The messages after the cursor, at most a page. Moves the cursor on.
 pub(crate) fn page(client: &mut Client, cursor: &mut Option<String>) -> Result<Vec<Entry>, Broken> {
     let after = cursor.as_ref().map(|cursor| format!("&after={cursor}")).unwrap_or_default();
-    let answer = client.send("GET", &format!("/messages?limit={PAGE}{after}"), &[])?;
+    let answer = client.send("GET", &format!("/-/messages?limit={PAGE}{after}"), &[])?;
     claim(answer.status == 200, || format!("the history cannot be read: {}", answer.status))?;
     let page: Value = serde_json::from_slice(&answer.body)?;
     let messages = page["messages"].as_array().map(Vec::as_slice).unwrap_or_default();

@@ -62,7 +62,7 @@ pub(crate) fn measure(alone: Duration) -> Result<Report, Broken> {
 
 fn post(client: &mut Client, channel: &str, number: u64) -> Result<Posted, Broken> {
     let body = format!("{channel} {number}");
-    let answer = client.send("POST", &format!("/messages?channel={channel}&timeout=0"), body.as_bytes())?;
+    let answer = client.send("POST", &format!("/-/messages?channel={channel}&timeout=0"), body.as_bytes())?;
     claim(answer.status == 202, || format!("{body} was not accepted: {}", answer.status))?;
     let taken: Value = serde_json::from_slice(&answer.body)?;
     Ok(Posted { body, id: taken["id"].as_str().map(ToOwned::to_owned), answers: None })
@@ -78,7 +78,7 @@ fn look(client: &mut Client, before: usize, waiting: &[Posted]) -> Result<(), Br
     claim(hidden.is_none(), || format!("{} is not listed as pending", hidden.copied().unwrap_or_default()))?;
     claim(listed.len() == waiting.len(), || format!("{} are pending, {} wait", listed.len(), waiting.len()))?;
     for id in named.first().into_iter().chain(named.last()) {
-        let answer = client.send("GET", &format!("/messages/{id}"), &[])?;
+        let answer = client.send("GET", &format!("/-/messages/{id}"), &[])?;
         let shown: Value = serde_json::from_slice(&answer.body)?;
         claim(shown["status"] == "pending", || format!("{id} is shown as {shown}"))?;
     }
@@ -89,7 +89,7 @@ fn look(client: &mut Client, before: usize, waiting: &[Posted]) -> Result<(), Br
 fn pending(client: &mut Client) -> Result<BTreeSet<String>, Broken> {
     let (mut names, mut after) = (BTreeSet::new(), String::new());
     loop {
-        let answer = client.send("GET", &format!("/messages?status=pending&limit=100{after}"), &[])?;
+        let answer = client.send("GET", &format!("/-/messages?status=pending&limit=100{after}"), &[])?;
         let page: Value = serde_json::from_slice(&answer.body)?;
         let messages = page["messages"].as_array().map(Vec::as_slice).unwrap_or_default();
         names.extend(messages.iter().filter_map(|message| message["id"].as_str().map(ToOwned::to_owned)));

@@ -33,7 +33,7 @@ impl Speaker {
         let authority = url.strip_prefix("http://").unwrap_or(url);
         let stream = TcpStream::connect(authority).await?;
         stream.set_nodelay(true)?;
-        let head = "POST /messages?channel=ordered&wait=delivered&timeout=30 HTTP/1.1";
+        let head = "POST /-/messages?channel=ordered&wait=delivered&timeout=30 HTTP/1.1";
         let mut request = format!("{head}\r\nHost: {authority}\r\nContent-Length: {size}\r\n\r\n").into_bytes();
         request.resize(request.len() + size, b'm');
         Ok(Self { stream, request, answer: Vec::with_capacity(1024) })

@@ -85,7 +85,7 @@ fn coordinator(assembly: &Assembly, urls: &[String]) -> Result<usize, Broken> {
 /// Sends an ordered message to that node and waits for its delivery.
 fn insist(url: &str, round: u64) -> Result<crate::messages::histories::Posted, Broken> {
     let body = format!("round {round}");
-    let path = format!("/messages?channel=ordered&wait=delivered&timeout={BLOCKED}");
+    let path = format!("/-/messages?channel=ordered&wait=delivered&timeout={BLOCKED}");
     let answer = Client::patient(url, Duration::from_secs(BLOCKED + 10))?.send("POST", &path, body.as_bytes())?;
     claim(answer.status == 201, || format!("round {round}: not delivered within {BLOCKED} s: {}", answer.status))?;
     let taken: serde_json::Value = serde_json::from_slice(&answer.body)?;

@@ -116,7 +116,7 @@ fn question(client: &mut Client, cursor: &mut Option<String>) -> Result<Option<S
 fn say(client: &mut Client, body: &str, turn: u64, manner: Manner) -> Result<Option<String>, Broken> {
     let channel = if every(turn, manner.ordered) { "ordered" } else { "causal" };
     let wait = if every(turn, manner.waits) { "&wait=delivered&timeout=2" } else { "&timeout=0" };
-    let answer = client.send("POST", &format!("/messages?channel={channel}{wait}"), body.as_bytes())?;
+    let answer = client.send("POST", &format!("/-/messages?channel={channel}{wait}"), body.as_bytes())?;
     if answer.status == 503 {
         return Ok(None);
     }
