@@ -33,6 +33,7 @@ pub mod lan;
 mod laws;
 mod live;
 mod network;
+pub(crate) mod pings;
 pub mod probing;
 pub mod reachability;
 mod retry;
@@ -50,6 +51,7 @@ use self::absent::Absent;
 use self::acquaintance::Acquaintance;
 use self::health::LocalHealth;
 use self::live::Live;
+use self::pings::Pings;
 use self::retry::INITIAL_BACKOFF;
 use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
@@ -166,6 +168,8 @@ pub struct Membership {
     next_all: Instant,
     /// The health of this node itself.
     pub(crate) health: LocalHealth,
+    /// The members that this node pings, because a client waits or has waited for them.
+    pub(crate) pings: Pings,
     /// Members that are about to be expelled: they have to give up their votes first.
     pub(crate) vacating: BTreeSet<NodeId>,
     /// The zones that the members have named in their offers.
@@ -195,6 +199,7 @@ impl Membership {
             apart: 0,
             next_all: now,
             health: LocalHealth::default(),
+            pings: Pings::default(),
             vacating: BTreeSet::new(),
             zones: BTreeMap::new(),
             refuted: me.incarnation,
@@ -327,6 +332,7 @@ impl Membership {
         self.deaths.remove(id);
         self.calls.remove(id);
         self.recent.remove(id);
+        self.pings.end(id);
     }
 
     /// How many others are live and have answered this node.
@@ -387,6 +393,9 @@ impl Membership {
         self.fingerprint = self.fingerprint.wrapping_sub(before.unwrap_or(0)).wrapping_add(hash);
         let peer = self.peers.entry(id).or_insert_with(|| Peer::new(claim.clone(), hash));
         peer.address_taken &= claim.address == peer.member.address && claim.incarnation == peer.member.incarnation;
+        if !state.is_live() || claim.incarnation > peer.member.incarnation {
+            self.pings.end(id);
+        }
         (peer.member, peer.hash) = (claim, hash);
         peer.suspicion = None;
         let (last_heard, taken) = (peer.last_heard, peer.address_taken);
@@ -432,6 +441,7 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(&id).filter(|peer| incarnation >= peer.member.incarnation) else { return Heard::Usual };
         peer.last_heard = Some(now);
         peer.address_taken = false;
+        self.pings.end(id);
         let (state, same_generation) = (peer.member.state, incarnation == peer.member.incarnation);
         match state {
             MemberState::Alive => Heard::Usual,
@@ -600,7 +610,7 @@ impl Membership {
 
     /// The next time at which something becomes due here.
     pub fn deadline(&self) -> Option<Instant> {
-        let timers = [self.deaths.first(), self.calls.first(), self.absent.deadline()];
+        let timers = [self.deaths.first(), self.calls.first(), self.absent.deadline(), self.pings.deadline()];
         timers.into_iter().flatten().min()
     }
 
@@ -642,11 +652,6 @@ impl Membership {
     /// Up to `count` different live members in random order, none of `except`. The cost depends on how many are picked.
     pub fn pick_some(&self, count: usize, except: &[NodeId], rng: &mut ChaCha8Rng) -> Vec<NodeId> {
         self.acquaintance.draw(count, except, rng).into_iter().filter(|id| self.target(*id).is_some()).collect()
-    }
-
-    /// A dead member, or one that left, whose turn has come.
-    pub fn due_dead(&mut self, now: Instant, rng: &mut ChaCha8Rng) -> Option<NodeId> {
-        self.absent.due(now, rng)
     }
 
     /// Asserts what must hold at all times. Walks the members only while they are few, because this runs after every

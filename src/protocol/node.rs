@@ -64,6 +64,7 @@ use crate::membership::contacts::Contacts;
 use crate::membership::duplicates::Uniqueness;
 use crate::membership::incidents::Incidents;
 use crate::membership::lan::Lan;
+use crate::membership::pings::Ping;
 use crate::membership::probing::Probes;
 use crate::membership::reachability::Callbacks;
 use crate::model::admission::{Credentials, Expulsion};
@@ -173,6 +174,8 @@ enum Purpose {
     Introduction(String, Option<ClientCall>),
     /// The second direct call of a probe.
     Probe(NodeId),
+    /// Asks a member for which a client waits whether it still answers.
+    Ping(Ping),
     /// Asks the first node whether it reaches the second.
     Ask(NodeId, NodeId),
     /// A probe of that node on a peer's behalf.

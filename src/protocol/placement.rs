@@ -82,6 +82,8 @@ pub(crate) enum Effect {
     Answer(PeerCall, Answer),
     /// Push that record to a peer, and ask for that ack.
     Push(NodeId, RecordKey, Ack),
+    /// A client waits for this peer: see [`crate::membership::pings`].
+    Watch(NodeId),
     /// Add to the debt of a peer's owner: see [`crate::membership::allowance`].
     Charge(NodeId, Duration),
     Output(Output),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
 
+use super::Membership;
 use super::retry::Retry;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
@@ -73,6 +74,13 @@ impl Absent {
     /// When to look again for a member whose pause is over.
     pub(super) fn deadline(&self) -> Option<Instant> {
         (!self.away.is_empty()).then_some(self.next)
+    }
+}
+
+impl Membership {
+    /// A dead member, or one that left, whose turn has come.
+    pub fn due_dead(&mut self, now: Instant, rng: &mut ChaCha8Rng) -> Option<NodeId> {
+        self.absent.due(now, rng)
     }
 }
 

@@ -250,6 +250,18 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Sends the pings that are due, and lets the clients go on that wait for a member that has become unresponsive.
+    pub(super) fn ping(&mut self, now: Now, out: &mut Outbox) {
+        while let Some(ping) = self.membership.pings.due(now.instant) {
+            if ping.ends_waits() {
+                self.placement.on_peer_unresponsive(now.instant);
+            }
+            let Some(target) = self.membership.target(ping.to) else { continue };
+            let probe = Probe { id: ping.to, address: target.address.clone() };
+            self.call(target, Request::Probe(probe), Purpose::Ping(ping), out);
+        }
+    }
+
     fn ask_others(&mut self, now: Now, about: NodeId, out: &mut Outbox) {
         let Some(target) = self.membership.target(about).filter(|_| self.membership.is_probed(about) && !self.leaving) else {
             self.probes.end(about);

@@ -291,7 +291,7 @@ impl<S: Store> Node<S> {
             (Purpose::Exchange(peer), Answer::Exchange(theirs)) => self.on_compared(now, peer, theirs, out),
             (Purpose::Sync(peer, SyncPurpose::Reconcile(step)), answer) => self.on_step(now, peer, &step, answer, out)?,
             (Purpose::Sync(peer, SyncPurpose::Snapshot(asked)), answer) => self.on_snapshot(now, peer, asked, answer, out)?,
-            (Purpose::Probe(_), Answer::Probe(_)) | (Purpose::Warning(_), Answer::Taken(_)) => {}
+            (Purpose::Probe(_) | Purpose::Ping(_), Answer::Probe(_)) | (Purpose::Warning(_), Answer::Taken(_)) => {}
             (Purpose::Ask(helper, about), Answer::Probe(probed)) => {
                 self.on_probed(now, about, Some(probed.alive && self.is_witness(helper, about)), out)
             }
@@ -361,6 +361,8 @@ impl<S: Store> Node<S> {
             Purpose::Introduction(address, call) => self.on_introduced(now, &address, call, Err(error), out),
             Purpose::Join(address) => self.contacts.on_join_ended(&address, false, now.instant, &mut self.rng),
             Purpose::Ask(_, about) | Purpose::Probe(about) => self.on_probed(now, about, None, out),
+            Purpose::Ping(ping) if silent => self.membership.pings.on_failed(ping, now.instant),
+            Purpose::Ping(ping) => self.membership.pings.end(ping.to),
             Purpose::Vouch(_, peer_call) => self.vouch(peer_call, false, out),
             Purpose::Callback(peer, peer_call) => self.on_callback_failed(now, peer, peer_call, &error, out),
             Purpose::Witness(peer) => self.on_witnessed(now, peer, Err(error), out),
@@ -408,6 +410,8 @@ impl<S: Store> Node<S> {
             Purpose::Sync(_, SyncPurpose::Rumors) | Purpose::Members(..) => false,
             // All nodes ask the same few voters.
             Purpose::Time(_) => false,
+            // Pings only decide whom this node's clients wait for.
+            Purpose::Ping(_) => false,
             Purpose::Placement(_, asked) => asked.detects_failures(),
             Purpose::Sync(_, SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) | SyncPurpose::Show)
             | Purpose::Log(..)
@@ -448,6 +452,7 @@ impl Purpose {
             | Self::Acks(peer)
             | Self::Grants(peer)
             | Self::Holds(peer, _) => Some(*peer),
+            Self::Ping(ping) => Some(ping.to),
             Self::Introduction(..) | Self::Farewell | Self::Join(_) => None,
         }
     }

@@ -87,6 +87,7 @@ impl<S: Store> Node<S> {
                 }
                 Effect::Answer(call, answer) => out.push(Output::Answer(call, Ok(self.envelope(answer)))),
                 Effect::Push(peer, key, ack) => self.sync.rumors().push(peer, key, Some(ack)),
+                Effect::Watch(peer) => self.membership.watch(peer, now.instant),
                 Effect::Charge(peer, price) => self.charge(now, peer, price),
                 Effect::Output(output) => out.push(output),
             }

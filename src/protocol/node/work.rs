@@ -40,6 +40,7 @@ impl<S: Store> Node<S> {
         self.start_transfers(now, out)?;
         self.send_acks(out)?;
         self.seek_copies(now, out)?;
+        self.ping(now, out);
         self.with_placement(now, out, |placement, cx| placement.seek_second_copies(cx))?;
         self.with_sync(now, out, |sync, cx| sync.send_rumors(cx))
     }
@@ -51,12 +52,16 @@ impl<S: Store> Node<S> {
         }
         let call = OwnCall(self.ids.next());
         let is_callback = matches!(purpose, Purpose::Callback(..));
+        let is_ping = matches!(purpose, Purpose::Ping(_));
         // The limit on calls to unverified addresses is against forged messages, and an operator waits for this answer.
         let is_for_operator = matches!(purpose, Purpose::Introduction(_, Some(_)));
         self.calls.insert(call, purpose);
         // No other node listens to one that was expelled.
         if self.expelled.is_none() && (self.membership.may_call(&target, is_callback) || is_for_operator) {
             out.push(Output::Call(call, target, self.envelope(request)));
+        } else if is_ping {
+            // It counts as missed at its timeout. `Busy` would be a sign of life.
+            self.calls.remove(&call);
         } else {
             self.held_back.push(call);
         }

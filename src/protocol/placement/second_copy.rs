@@ -6,12 +6,12 @@
 //! A peer reports its durable copy with an acknowledgement (ack). A node trusts the nodes of its own owner and those of
 //! the network's founder. The other owners in a closed network are called guests.
 //!
-//! 1. A peer is **eligible** if it is trusted, and alive or suspect. It must not have announced that it is being
-//!    drained or is out of space. With a replication factor of one, no peer is eligible.
-//! 2. The wait succeeds when a trusted peer sends an ack, or as soon as no peer is eligible. If the only eligible peer
-//!    is suspected of having failed, the client waits until that peer sends an ack, is declared dead, or is still
-//!    silent at the timeout. An untrusted peer cannot delay the client, because it is never eligible. It cannot fake a
-//!    second copy either, because its acks are ignored.
+//! 1. A peer is **eligible** if it is trusted, alive or suspect, and not unresponsive ([`crate::membership::pings`]).
+//!    It must not have announced that it is being drained or is out of space. With a replication factor of one, no
+//!    peer is eligible.
+//! 2. The wait succeeds when a trusted peer sends an ack, or as soon as no peer is eligible. It watches the peers that
+//!    it asks, so those that have stopped answering are not eligible for long. An untrusted peer cannot delay the
+//!    client, because it is never eligible. It cannot fake a second copy either, because its acks are ignored.
 //! 3. The wait fails when it times out although a peer answers, when the node stops, or when `MAX_WAITING` clients are
 //!    already waiting. The write is not rolled back: it stays on this node and is still replicated in the background.
 
@@ -24,6 +24,7 @@ use super::{Context, Effect, Placement};
 use crate::calls::ClientCall;
 use crate::io::{Outbox, Output, Reply};
 use crate::membership::Membership;
+use crate::membership::pings::MAX_WATCHED;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::layout::Offer;
@@ -32,7 +33,7 @@ use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};
 use crate::store::{Missing, Store};
 use crate::wire::Ack;
 
-/// The timeout for an empty payload. It is longer than it usually takes to declare a silent peer dead.
+/// The timeout for an empty payload. A guess: a peer that answers stores it sooner, even with a busy disk.
 const BASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout grows by a second for this many bytes. A guess: a slow link between two offices.
 const BYTES_PER_SECOND: u64 = 1 << 20;
@@ -81,6 +82,13 @@ impl Placement {
         out.extend(self.second_copies.0.extract_if(.., |_, wait| wait.ack == ack).map(|(call, _)| reply(call, Some(2))));
     }
 
+    /// A peer is no longer eligible, so every wait turns to the others at once, or ends.
+    pub(crate) fn on_peer_unresponsive(&mut self, now: Instant) {
+        for wait in self.second_copies.0.values_mut() {
+            wait.ask_at = now;
+        }
+    }
+
     /// Fails all waits, because the node stops.
     pub(crate) fn fail_second_copies(&mut self, out: &mut Outbox) {
         out.extend(std::mem::take(&mut self.second_copies.0).into_keys().map(|call| reply(call, None)));
@@ -116,10 +124,15 @@ impl Placement {
             let eligible = self.eligible_peers(cx.members, size);
             if eligible.is_empty() || until <= cx.now.instant {
                 self.second_copies.0.remove(&call);
-                // A node that loses all its peers at once doubts itself, and is slow to declare them dead.
+                // A node with hundreds of peers may not have pinged them all by the timeout.
                 let is_alone = !eligible.iter().any(|peer| cx.members.is_probed(*peer));
                 cx.output(reply(call, is_alone.then_some(1)));
                 continue;
+            }
+            // If nobody answers, this node may be cut off. Watching one peer after another would then take too long.
+            let hears_nobody = !eligible.iter().any(|peer| cx.members.was_heard_within(*peer, ACK_TIMEOUT, cx.now.instant));
+            if hears_nobody && began < cx.now.instant {
+                cx.effects.extend(eligible.iter().take(MAX_WATCHED).map(|peer| Effect::Watch(*peer)));
             }
             let key = cx.records.key(ack.id);
             let payload = cx.records.promised_block(ack)?;
@@ -129,6 +142,7 @@ impl Placement {
             }
             for peer in peers {
                 cx.effects.push(Effect::Push(peer, key, ack));
+                cx.effects.push(Effect::Watch(peer));
             }
         }
         Ok(())
@@ -167,10 +181,11 @@ impl Placement {
     /// The peers for whose copy of so many bytes a write waits. Without any, one copy is enough.
     pub(crate) fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
         let others = members.others().map(|(member, _)| member.id).filter(|_| !self.keeps_one_copy());
-        others.filter(|id| members.is_live(*id) && members.trusts(*id) && self.has_room_at(*id, size)).collect()
+        let answering = others.filter(|id| members.is_live(*id) && !members.is_unresponsive(*id));
+        answering.filter(|id| members.trusts(*id) && self.has_room_at(*id, size)).collect()
     }
 
-    /// The keepers among the eligible peers. Peers that have stopped answering are asked only if there are no others.
+    /// The keepers among the eligible peers. Peers that this node suspects are asked only if there are no others.
     fn peers_to_ask(&self, cx: &mut Context<'_, impl Store>, mut peers: Vec<NodeId>, payload: Option<Missing>) -> Vec<NodeId> {
         if peers.iter().any(|id| cx.members.is_probed(*id)) {
             peers.retain(|id| cx.members.is_probed(*id));

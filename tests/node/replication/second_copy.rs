@@ -1,5 +1,5 @@
 //! Tests that an S3 write is acknowledged only after a second node has stored it, provided that placement assigns it to
-//! another live node.
+//! another live node, and that a node whose peers do not answer goes on with one copy.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use gossip_cdn_cluster::{Answer, Node, eventually, noise, send};
+use gossip_cdn_cluster::{Answer, Network, Node, eventually, noise, send};
 
 /// Half of the round trip between distant nodes.
 const DELAY: Duration = Duration::from_millis(25);
@@ -137,4 +137,44 @@ fn a_strong_bucket_refuses_every_kind_of_write_while_the_only_live_peer_cannot_s
 #[test]
 fn an_eventual_bucket_acknowledges_no_kind_of_write_while_the_only_live_peer_cannot_store_it() {
     write_beside_a_full_peer("eventual", [504, 507, 504, 504, 503]);
+}
+
+#[test]
+fn a_node_whose_peers_hang_acknowledges_one_copy_without_declaring_them_dead_and_two_when_they_are_back() {
+    let network = Network::of(3);
+    let (node, peers) = network.nodes.split_first().unwrap();
+    // A stopped process answers nothing and refuses nothing, like one behind a firewall that drops packets.
+    for peer in peers {
+        peer.server.signal("STOP");
+    }
+    let paths = [1, 2, 3].map(|n| format!("/blobs/00000000-0000-4000-8000-00000000000{n}"));
+    for path in &paths {
+        let answer = node.put(path, path.as_bytes());
+        assert_eq!((answer.status, answer.header("durable-copies")), (201, "1"));
+    }
+    assert_eq!(node.status()["live_members"], 3, "no upload has waited for the failure detector");
+    for peer in peers {
+        peer.server.signal("CONT");
+    }
+    for path in &paths {
+        eventually("the upload has spread", || peers.iter().all(|peer| peer.get(path).body == path.as_bytes()));
+    }
+    eventually("an upload gets a second copy", || {
+        let answer = node.put("/later.txt", b"later");
+        answer.status == 201 && answer.header("durable-copies").is_empty()
+    });
+}
+
+#[test]
+fn a_node_whose_peers_are_killed_acknowledges_one_copy_without_declaring_them_dead() {
+    let mut network = Network::of(3);
+    let (node, peers) = network.nodes.split_first_mut().unwrap();
+    for peer in &mut *peers {
+        peer.server.kill();
+    }
+    let answer = node.put("/alone.txt", b"alone");
+    assert_eq!((answer.status, answer.header("durable-copies")), (201, "1"));
+    assert_eq!(node.status()["live_members"], 3, "the upload has not waited for the failure detector");
+    peers[0].restart();
+    eventually("the peer has the upload", || peers[0].root() == node.root());
 }

@@ -9,7 +9,7 @@ use gossip_cdn_protocol::io::Reply;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::Ack;
 use gossip_cdn_sim::world::Unsynced;
-use gossip_cdn_sim::{ClientRequest, World};
+use gossip_cdn_sim::{ClientRequest, Latency, Model, World};
 
 use crate::closed::seconds;
 use crate::placement::{blob, network_with};
@@ -85,23 +85,90 @@ fn another_node_takes_the_place_of_a_keeper_that_has_just_died() {
     assert!((0..12).all(|n| world.keeping(blob(n)).contains(&2)));
 }
 
-#[test]
-fn the_wait_for_the_only_peer_ends_when_it_is_declared_dead_and_not_before() {
-    let mut world = network(2, 3);
-    world.crash(1, Unsynced::KeepAll);
-    let call = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, 1000));
-    replicated(&mut world, call, 1);
-    assert!(world.members(0).iter().all(|view| view.is_self || !view.member.state.is_live()));
+/// Uploads a small blob at host 0, and returns how long it has waited for that many copies.
+fn wait_of_upload(world: &mut World, n: u64, copies: usize) -> Duration {
+    let call = upload(world, ClientRequest::put(Some(blob(n)), n, 1000));
+    replicated(world, call, copies)
 }
 
 #[test]
-fn a_node_that_loses_all_its_peers_at_once_goes_on_with_one_copy() {
-    for (nodes, delay) in [(3, 0), (3, 5), (5, 0), (5, 10)] {
-        let mut world = network(nodes, 3);
-        (1..nodes).for_each(|host| world.crash(host, Unsynced::KeepAll));
+fn a_node_whose_peers_are_killed_goes_on_with_one_copy_within_a_second() {
+    for (nodes, copies, delay) in [(2, 3, 0), (3, 0, 0), (3, 2, 0), (3, 3, 0), (3, 3, 2), (5, 3, 0), (5, 3, 10), (12, 2, 0)] {
+        let mut world = network(nodes, copies);
+        for host in 1..nodes {
+            world.crash(host, Unsynced::KeepAll);
+        }
         world.run_for(seconds(delay));
-        let call = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, 1000));
-        replicated(&mut world, call, 1);
+        let wait = wait_of_upload(&mut world, 1, 1);
+        assert!(wait < Duration::from_millis(900), "{wait:?} with {nodes} nodes and {copies} copies, after {delay} s");
+    }
+}
+
+#[test]
+fn at_a_node_that_is_cut_off_only_the_first_upload_waits_and_all_spread_after_the_healing() {
+    for (nodes, copies, delay) in [(2, 3, 0), (3, 0, 0), (3, 2, 0), (3, 3, 0), (3, 3, 2), (3, 3, 10), (7, 3, 0)] {
+        let case = format!("with {nodes} nodes and {copies} copies, after {delay} s");
+        let mut world = network(nodes, copies);
+        let cut = world.split([0]);
+        world.run_for(seconds(delay));
+        let wait = wait_of_upload(&mut world, 0, 1);
+        assert!(wait < Duration::from_millis(3500), "{wait:?} {case}");
+        for n in 1..=30 {
+            assert_eq!(wait_of_upload(&mut world, n, 1), Duration::ZERO, "upload {n} {case}");
+            world.run_for(seconds(3));
+        }
+        world.mend(cut);
+        world.run_for(seconds(60));
+        assert!((0..=30).all(|n| world.keeping(blob(n)).iter().any(|host| *host != 0)), "{case}");
+    }
+}
+
+#[test]
+fn uploads_get_their_second_copy_again_soon_after_the_healing() {
+    for length in [0, 2] {
+        let mut world = network(3, 3);
+        let cut = world.split([0]);
+        wait_of_upload(&mut world, 1, 1);
+        world.run_for(seconds(length));
+        world.mend(cut);
+        world.run_for(seconds(2));
+        wait_of_upload(&mut world, 2, 2);
+    }
+}
+
+#[test]
+fn the_last_peer_that_answers_takes_the_copies_of_keepers_that_are_cut_off() {
+    for (nodes, copies) in [(3, 2), (6, 2), (6, 0)] {
+        let mut world = network(nodes, copies);
+        world.split([0, 1]);
+        for n in 0..12 {
+            wait_of_upload(&mut world, n, 2);
+            assert!(world.keeping(blob(n)).contains(&1), "blob {n} with {nodes} nodes");
+        }
+    }
+}
+
+#[test]
+fn a_cut_of_two_seconds_costs_no_upload_its_second_copy() {
+    let mut world = network(2, 3);
+    let cut = world.split([0]);
+    let call = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, 1000));
+    world.run_for(seconds(2));
+    world.mend(cut);
+    replicated(&mut world, call, 2);
+}
+
+#[test]
+fn a_peer_that_is_distant_or_has_a_slow_disk_or_a_long_transfer_still_gives_its_copy() {
+    let mut distant = World::modelled(1, Model { latency: Latency::Constant(900_000), ..Model::default() });
+    distant.acquainted(2);
+    distant.run_for(seconds(20));
+    let mut slow = network(2, 0);
+    slow.slow_disk(1, 2000);
+    for (case, mut world, size) in [("distant", distant, 1000), ("slow disk", slow, 1000), ("long transfer", network(2, 0), 40 << 20)] {
+        let call = upload(&mut world, ClientRequest::put(Some(blob(1)), 1, size));
+        let wait = replicated(&mut world, call, 2);
+        assert!(wait > seconds(3), "{case}: {wait:?} is too short to show anything");
     }
 }
 
