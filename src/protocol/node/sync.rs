@@ -308,7 +308,7 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_make_visible(&mut self, now: Now, call: ClientCall, blob: BlobId, out: &mut Outbox) {
-        self.sync.on_make_visible(&self.membership, call, self.records.key(blob), now.instant, out);
+        self.sync.on_make_visible(&mut self.membership, call, self.records.key(blob), now.instant, out);
         if self.leaving {
             self.sync.end_client_waits(Instant(u64::MAX), out);
         }

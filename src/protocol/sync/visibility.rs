@@ -4,7 +4,8 @@
 //!
 //! 1. At most one call to each member is in flight. The records of clients that arrive during that call are batched
 //!    into the next call.
-//! 2. A client waits for at most [`VISIBILITY_TIMEOUT`], and does not wait for a member whose call has failed.
+//! 2. A client waits for at most [`VISIBILITY_TIMEOUT`], and does not wait for a member whose call has failed, or
+//!    that is unresponsive ([`crate::membership::pings`]).
 //! 3. Reads and listings see only what is committed to the store. So a member answers only when its store has every
 //!    pushed version, or a version that supersedes it.
 //! 4. A node waits only for members that it trusts, which are the nodes of its own owner and of the network's founder.
@@ -81,7 +82,7 @@ impl Visibility {
     /// A client waits until these members serve a record. `are_all` says whether no member is left out.
     fn wait(&mut self, call: ClientCall, key: RecordKey, members: &[NodeId], are_all: bool, now: Instant, out: &mut Outbox) {
         if members.is_empty() || self.waits.len() >= MAX_WAITING {
-            return out.push(Output::Reply(call, Reply::Visible(members.is_empty())));
+            return out.push(Output::Reply(call, Reply::Visible(members.is_empty() && are_all)));
         }
         self.last += 1;
         self.waits.insert(self.last, Wait { call, key, until: now + VISIBILITY_TIMEOUT, open: members.len(), is_served: are_all });
@@ -113,11 +114,14 @@ impl Visibility {
 
 impl RecordSync {
     /// A client waits until the live members serve a record.
-    pub(crate) fn on_make_visible(&mut self, members: &Membership, call: ClientCall, key: RecordKey, now: Instant, out: &mut Outbox) {
+    pub(crate) fn on_make_visible(&mut self, members: &mut Membership, call: ClientCall, key: RecordKey, now: Instant, out: &mut Outbox) {
         let others = members.others().map(|(member, _)| member.id);
-        let mut live = others.filter(|id| members.is_live(*id) && members.trusts(*id));
-        let awaited: Vec<NodeId> = live.by_ref().take(MAX_MEMBERS).collect();
-        self.visibility.wait(call, key, &awaited, live.next().is_none(), now, out);
+        let live: Vec<NodeId> = others.filter(|id| members.is_live(*id) && members.trusts(*id)).collect();
+        let awaited: Vec<NodeId> = live.iter().copied().filter(|id| !members.is_unresponsive(*id)).take(MAX_MEMBERS).collect();
+        for id in &awaited {
+            members.watch(*id, now);
+        }
+        self.visibility.wait(call, key, &awaited, awaited.len() == live.len(), now, out);
     }
 
     /// Calls the members for which clients wait.

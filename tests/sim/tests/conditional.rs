@@ -179,3 +179,21 @@ fn a_visible_write_is_on_every_disk_and_a_silent_member_costs_a_second() {
     assert_eq!(reply(&mut world, call), Reply::Visible(false));
     assert_eq!(world.now() - began, 1_000_000);
 }
+
+#[test]
+fn writes_do_not_wait_for_unresponsive_members_to_serve_them_until_these_are_back() {
+    for side in [0, 2] {
+        let mut world = voters();
+        let cut = world.split([side]);
+        world.make_visible(0, key("a"));
+        world.run_for(3 * SECOND);
+        let began = world.now();
+        let call = world.make_visible(0, key("a"));
+        assert_eq!(reply(&mut world, call), Reply::Visible(false));
+        assert!(world.now() - began < 100_000, "with host {side} cut off");
+        world.mend(cut);
+        world.run_for(2 * SECOND);
+        let call = world.make_visible(0, key("a"));
+        assert_eq!(reply(&mut world, call), Reply::Visible(true));
+    }
+}
