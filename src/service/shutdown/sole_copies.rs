@@ -13,12 +13,11 @@ use gossip_cdn_protocol::io::Counting;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Ack, MAX_COUNTED};
-use gossip_cdn_protocol::{ContentHash, Node, Store as _, StoreError, VersionId};
+use gossip_cdn_protocol::{ContentHash, Store as _, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::Store;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::POLL;
 use crate::Error;
 use crate::blobs::RecentUploads;
 
@@ -121,20 +120,12 @@ impl SoleCopies {
         let asked = stream::iter(left.clone()).map(|(hash, (payload, version))| async move {
             (hash, driver.replicate(Ack { id: payload.key.blob, version, block: Some(hash) }).await)
         });
-        let mut answers = std::pin::pin!(asked.buffer_unordered(COPIED_AT_ONCE).take_until(nobody_answers(driver)));
+        let mut answers = std::pin::pin!(asked.buffer_unordered(COPIED_AT_ONCE));
         while let Some((hash, copies)) = answers.next().await {
             if copies > Some(1) {
                 left.remove(&hash);
             }
         }
-    }
-}
-
-/// Completes when this node suspects all its peers. Declaring them dead would take many seconds more.
-async fn nobody_answers(driver: &Handle) {
-    let has_peer = |node: &Node<Store>, _| node.membership().others().any(|(member, _)| node.membership().is_probed(member.id));
-    while driver.look(has_peer).await == Ok(true) {
-        sleep(POLL).await;
     }
 }
 
