@@ -2,7 +2,8 @@
 //! network partition may heal.
 //!
 //! 1. At most one absent member is tried per `TRY_INTERVAL` (one second).
-//! 2. Each absent member has its own backoff, which grows up to [`super::retry::MAX_BACKOFF`].
+//! 2. Each absent member has its own backoff, which grows up to [`super::retry::MAX_BACKOFF`]. A node without a live
+//!    peer ignores the backoff: it has no exchange to make, and its writes stay on one disk until it finds a peer.
 //! 3. Among the members whose backoff has expired, the member that was heard most recently is tried first. Every fourth
 //!    attempt instead goes to the member that has waited longest, so that no member is starved.
 
@@ -53,13 +54,13 @@ impl Absent {
         self.away.remove(&id);
     }
 
-    /// The member to try now, if it is time for a try.
-    pub(super) fn due(&mut self, now: Instant, rng: &mut ChaCha8Rng) -> Option<NodeId> {
+    /// The member to try now, if it is time for a try. `is_alone` says that this node has no live peer.
+    pub(super) fn due(&mut self, now: Instant, is_alone: bool, rng: &mut ChaCha8Rng) -> Option<NodeId> {
         if now < self.next {
             return None;
         }
         self.next = now + TRY_INTERVAL;
-        let ready = self.away.iter_mut().filter(|(_, away)| away.retry.at <= now);
+        let ready = self.away.iter_mut().filter(|(_, away)| is_alone || away.retry.at <= now);
         let chosen = if self.tries.is_multiple_of(OLDEST_EVERY) {
             ready.min_by_key(|(_, away)| away.retry.at)
         } else {
@@ -80,7 +81,7 @@ impl Absent {
 impl Membership {
     /// A dead member, or one that left, whose turn has come.
     pub fn due_dead(&mut self, now: Instant, rng: &mut ChaCha8Rng) -> Option<NodeId> {
-        self.absent.due(now, rng)
+        self.absent.due(now, self.live_count() == 0, rng)
     }
 }
 
@@ -100,7 +101,7 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut tried = Vec::new();
         for tenth in seconds.start * 10..seconds.end * 10 {
-            tried.extend(absent.due(Instant(tenth * SECOND / 10), &mut rng));
+            tried.extend(absent.due(Instant(tenth * SECOND / 10), false, &mut rng));
         }
         tried
     }

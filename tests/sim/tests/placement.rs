@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError, SettingsChange};
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{ClientRequest, World};
@@ -190,8 +191,18 @@ fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have(
         world.write(1, ClientRequest::put(Some(late), 2, 1000));
         world.give(1, 3000);
         world.run_for(seconds(15));
-        world.mend(cut);
+        // A node sees that the guest is overdrawn only if it has the layout and the earlier record, and believes the
+        // guest alive. The later record waits until that holds at both nodes.
         world.start(2);
+        world.run_for(seconds(5));
+        for host in [0, 2] {
+            world.hold(host, Kind::Records);
+        }
+        world.mend(cut);
+        world.run_for(seconds(10));
+        for host in [0, 2] {
+            world.release(host, Kind::Records);
+        }
         world.run_for(seconds(60));
         assert_eq!((world.keeping(late), world.record(0, late).versions().len()), (vec![1], 1), "{copies}");
         world.drain(0, true);

@@ -125,13 +125,13 @@ fn at_a_node_that_is_cut_off_only_the_first_upload_waits_and_all_spread_after_th
 
 #[test]
 fn uploads_get_their_second_copy_again_soon_after_the_healing() {
-    for length in [0, 2] {
+    for length in [0, 2, 10, 30, 100, 200, 300] {
         let mut world = network(3, 3);
         let cut = world.split([0]);
         wait_of_upload(&mut world, 1, 1);
         world.run_for(seconds(length));
         world.mend(cut);
-        world.run_for(seconds(2));
+        world.run_for(seconds(3));
         wait_of_upload(&mut world, 2, 2);
     }
 }
