@@ -243,8 +243,12 @@ def start_open_network(binary, folder, count):
     """Returns a bootstrap node, and a list of open nodes that find each other through it."""
     bootstrap = Node(binary, folder / "bootstrap", log=folder / "bootstrap.log", role="bootstrap").start()
     flags = "--bootstrap", bootstrap.url, "--log", "warn"
-    names = [f"node-{number + 1}" for number in range(count)]
-    return bootstrap, [Node(binary, folder / name, *flags, log=folder / f"{name}.log").start() for name in names]
+    nodes = []
+    for number in range(1, count + 1):
+        # The bootstrap node would take ten seconds to name a founder.
+        found = ["--found"] if number == 1 else []
+        nodes.append(Node(binary, folder / f"node-{number}", *flags, *found, log=folder / f"node-{number}.log").start())
+    return bootstrap, nodes
 
 
 def temporary_folder():

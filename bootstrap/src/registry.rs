@@ -15,14 +15,15 @@
 //! 4. New claims, deaths and departures must be written to disk, and `unsaved` tracks them. Renewals are not written.
 //! 5. The registry chooses one member to create the log: the first member that offers to do so. No member is chosen if
 //!    one already has a log. The registry chooses again only if the chosen member dies or leaves before any member has
-//!    reported a log.
+//!    reported a log. It chooses nobody until [`JOIN_PERIOD`] after the first claim that this process has received,
+//!    because an empty registry may belong to an old network whose members have not called yet.
 //! 6. Timeouts use this process's monotonic clock, so a jump of the wall clock does not affect them. After a restart,
 //!    every member's timeout starts again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_cdn_protocol::wire::Join;
+use gossip_cdn_protocol::wire::{JOIN_PERIOD, Join};
 use gossip_cdn_protocol::{Instant, Member, MemberState, NodeId, Now, WallTime};
 use gossip_cdn_schema::map::Report;
 use gossip_cdn_schema::time::rfc3339;
@@ -123,6 +124,8 @@ pub struct Registry {
     members: BTreeMap<NodeId, Entry>,
     /// The member that was named, or the first that reported a log.
     founder: Option<NodeId>,
+    /// When this process received its first claim. Members may have been unable to reach it before.
+    first_claim: Option<Instant>,
     /// Members whose rows on disk are out of date.
     unsaved: BTreeSet<NodeId>,
     random: ChaCha8Rng,
@@ -140,7 +143,7 @@ impl Registry {
             exchanges: BTreeMap::new(),
         };
         let members = saved.into_iter().map(|saved| (saved.claim.id, entry(saved))).collect();
-        Self { members, founder, unsaved: BTreeSet::new(), random: ChaCha8Rng::from_seed(seed) }
+        Self { members, founder, first_claim: None, unsaved: BTreeSet::new(), random: ChaCha8Rng::from_seed(seed) }
     }
 
     /// Applies a member's claim. The claim has been validated.
@@ -189,7 +192,8 @@ impl Registry {
         if self.founder.is_some_and(is_lost) && self.members.values().all(|held| held.report.history.is_none()) {
             self.founder = None;
         }
-        if self.founder.is_none() && remembered && (join.log.is_some() || join.may_found) {
+        let has_heard_everybody = now.since(*self.first_claim.get_or_insert(now)) >= JOIN_PERIOD;
+        if self.founder.is_none() && remembered && (join.log.is_some() || join.may_found && has_heard_everybody) {
             self.founder = Some(join.member.id);
             self.unsaved.insert(join.member.id);
         }
@@ -327,6 +331,13 @@ mod tests {
         Registry::new(at(0), Vec::new(), None, [7; 32])
     }
 
+    /// Registers a member at that second, and returns whether it is named founder. It offers that if it has no log.
+    fn is_named(registry: &mut Registry, number: u64, second: u64, log: Option<Uuid>) -> bool {
+        let join = Join { log, may_found: log.is_none(), ..claim(&member(number)) };
+        let taken = registry.join(at(second), join.clone());
+        registry.names(at(second).instant, &join, taken)
+    }
+
     fn state(registry: &Registry, id: NodeId, now: u64) -> Option<MemberState> {
         registry.shown(at(now).instant).into_iter().find(|shown| shown.member.id == id).map(|shown| shown.member.state)
     }
@@ -352,10 +363,11 @@ mod tests {
     #[test]
     fn the_first_that_may_is_named_founder_until_it_has_a_history_and_nobody_after_it() {
         let mut registry = registry();
+        assert!(!is_named(&mut registry, 3, 0, None), "the members of an old network may still call");
         let mut asks = |number, log, may_found| {
             let join = Join { log, may_found, ..claim(&member(number)) };
-            let taken = registry.join(at(0), join.clone());
-            registry.names(at(0).instant, &join, taken)
+            let taken = registry.join(at(10), join.clone());
+            registry.names(at(10).instant, &join, taken)
         };
         assert!(!asks(1, None, false), "it has another bootstrap node before this one");
         assert!(asks(2, None, true));
@@ -368,37 +380,39 @@ mod tests {
         registry.keep_unsaved(unsaved);
         assert!(saved(&mut registry).iter().any(|(id, _)| *id == member(2).id), "what could not be written is written later");
         let mut again = Registry::new(at(0), Vec::new(), Some(member(2).id), [7; 32]);
-        let join = Join { may_found: true, ..claim(&member(4)) };
-        let taken = again.join(at(0), join.clone());
-        assert!(!again.names(at(0).instant, &join, taken), "a name outlasts the process");
+        assert!(!is_named(&mut again, 4, 0, None) && !is_named(&mut again, 4, 10, None), "a name outlasts the process");
     }
 
     #[test]
     fn a_founder_that_is_lost_before_anybody_has_a_history_is_replaced() {
         for (log, is_replaced) in [(None, true), (Some(Uuid::from_u128(1)), false)] {
             let mut registry = registry();
-            let mut asks = |number, second, log| {
-                let join = Join { log, may_found: true, ..claim(&member(number)) };
-                let taken = registry.join(at(second), join.clone());
-                registry.names(at(second).instant, &join, taken)
-            };
-            assert!(asks(1, 0, None));
-            assert!(!asks(2, 14, log), "it may come back");
-            assert_eq!(asks(3, 15, None), is_replaced);
-            assert!(!asks(1, 16, None) || !is_replaced, "it comes back and joins the others");
+            let mut asks = |number, second, log| is_named(&mut registry, number, second, log);
+            assert!(!asks(1, 0, None));
+            assert!(asks(1, 10, None));
+            assert!(!asks(2, 24, log), "it may come back");
+            assert_eq!(asks(3, 25, None), is_replaced);
+            assert!(!asks(1, 26, None) || !is_replaced, "it comes back and joins the others");
         }
     }
 
     #[test]
     fn where_somebody_has_a_history_nobody_is_named() {
         let mut registry = registry();
-        let mut asks = |number, log| {
-            let join = Join { log, may_found: log.is_none(), ..claim(&member(number)) };
-            let taken = registry.join(at(0), join.clone());
-            registry.names(at(0).instant, &join, taken)
-        };
-        assert!(!asks(1, Some(Uuid::from_u128(1))));
-        assert!(!asks(2, None));
+        assert!(!is_named(&mut registry, 1, 0, Some(Uuid::from_u128(1))));
+        assert!(!is_named(&mut registry, 2, 10, None));
+    }
+
+    #[test]
+    fn a_newcomer_that_calls_before_the_old_members_is_not_named() {
+        // The second registry has kept its disk, where the founder of the old network is dead.
+        let dead = Saved { claim: member(1), dead: true, last_seen: 0 };
+        for mut registry in [registry(), Registry::new(at(0), vec![dead], Some(member(1).id), [7; 32])] {
+            assert!(!is_named(&mut registry, 4, 60, None), "nobody could reach it in its first minute");
+            assert!(!is_named(&mut registry, 4, 69, None));
+            assert!(!is_named(&mut registry, 2, 69, Some(Uuid::from_u128(1))));
+            assert!(!is_named(&mut registry, 4, 74, None));
+        }
     }
 
     #[test]

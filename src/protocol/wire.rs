@@ -44,7 +44,7 @@ pub use calls::{Answer, Kind, Request};
 pub use compatibility::{Incompatible, VERSION, check_version};
 pub use grants::Grants;
 pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
-pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
+pub use members::{Introduction, JOIN_PERIOD, Join, MemberList, MembersRequest, Probe, Probed, Program};
 pub use payloads::{Ack, Acks, Holds, HoldsAnswer, PayloadRequest, PayloadsRequest};
 pub use placement::{HandoffRequest, Keeps, MAX_COUNTED, MAX_REPORTED_SHARDS};
 pub use records::{

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use gossip_cdn_cluster::eventually;
 use gossip_cdn_protocol::wire::VERSION;
 use serde_json::{Value, json};
 
@@ -44,7 +45,9 @@ fn one_node_is_named_founder_and_nobody_else_after_a_kill_either() {
         bootstrap.join(&claim).json()["b"]["founder"] == json!(true)
     };
     let bootstrap = Bootstrap::start(dir.path());
-    assert!(!asks(&bootstrap, 1, false) && asks(&bootstrap, 2, true) && !asks(&bootstrap, 3, true));
+    assert!(!asks(&bootstrap, 2, true), "the members of an old network may still call");
+    eventually("it is named", || !asks(&bootstrap, 1, false) && asks(&bootstrap, 2, true));
+    assert!(!asks(&bootstrap, 3, true));
     // Dropping it kills the process.
     drop(bootstrap);
     let bootstrap = Bootstrap::start(dir.path());

@@ -8,9 +8,12 @@ use rand::rngs::ChaCha8Rng;
 
 use super::retry::{INITIAL_BACKOFF, Retry};
 use crate::model::time::Instant;
+use crate::wire::{JOIN_PERIOD, SMALL_CALL};
 
-/// How often a node renews its registration with a bootstrap node that answers.
+/// How often a node renews its registration with a bootstrap node. One that does not answer is called no less often,
+/// because it may come back without its disk, and must then hear of the network's log before it names a founder.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(5);
+const _: () = assert!(SMALL_CALL.as_secs() + RENEWAL.as_secs() < JOIN_PERIOD.as_secs(), "a failed call and its pause must fit");
 /// Most introduced addresses that have not answered yet; the oldest gives way.
 pub(crate) const MAX_CONTACTS: usize = 64;
 
@@ -73,6 +76,7 @@ impl Contacts {
                 contact.retry = Retry { at: now + RENEWAL, pause: INITIAL_BACKOFF };
             } else {
                 contact.retry.back_off(now, rng);
+                contact.retry.pause = contact.retry.pause.min(RENEWAL);
             }
         }
     }
@@ -123,7 +127,6 @@ fn due(contacts: &mut [Contact], now: Instant) -> Vec<String> {
 mod tests {
     use rand::SeedableRng;
 
-    use super::super::retry::MAX_BACKOFF;
     use super::*;
 
     const SECOND: u64 = 1_000_000;
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn bootstraps_are_renewed_while_they_answer_and_tried_slower_while_they_do_not() {
+    fn a_bootstrap_node_is_called_every_five_seconds_whether_or_not_it_answers() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut contacts = Contacts::new(vec!["http://b".into()], vec![], Instant(0));
         assert_eq!(contacts.due_bootstraps(Instant(0)), ["http://b"]);
@@ -156,6 +159,6 @@ mod tests {
         contacts.due_bootstraps(now);
         contacts.on_join_ended("http://b", false, now, &mut rng);
         let pause = contacts.deadline().expect("tried for ever").since(last);
-        assert!(pause <= MAX_BACKOFF && pause >= MAX_BACKOFF * 4 / 5, "{pause:?}");
+        assert!(pause <= RENEWAL && pause >= RENEWAL * 4 / 5, "{pause:?}");
     }
 }

@@ -7,7 +7,7 @@ use rand::rngs::ChaCha8Rng;
 
 use crate::model::time::Instant;
 
-/// Longest pause between two tries of the same dead member, and of a silent bootstrap node.
+/// Longest pause between two tries of the same dead member, and of an introduced address.
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(45);
 /// First pause between two tries.
 pub(super) const INITIAL_BACKOFF: Duration = Duration::from_secs(1);

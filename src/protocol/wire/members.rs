@@ -1,6 +1,7 @@
 //! Wire messages for membership: member lists, failure detector probes, and registration with a bootstrap node.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -71,6 +72,10 @@ pub(super) fn validate_members(members: &[Member], bound: usize, horizon: Horizo
     at_most(members.len(), bound)?;
     Ok(members.iter().try_for_each(|member| member.validate(horizon))?)
 }
+
+/// Every running node sends a [`Join`] to each of its bootstrap nodes within this time, whether or not they answer. So
+/// a bootstrap node that has listened for this long has heard of every log whose members can reach it.
+pub const JOIN_PERIOD: Duration = Duration::from_secs(10);
 
 /// A node introduces itself to a bootstrap node, and does so again every few seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

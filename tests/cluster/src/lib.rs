@@ -388,9 +388,9 @@ impl Network {
         Self::begun(count, if count > 3 { &["--copies", "all"] } else { &[] })
     }
 
-    /// The same, and the first node founds a message history.
+    /// The same with the default number of copies.
     pub fn founded(count: usize) -> Self {
-        Self::begun(count, &["--found"])
+        Self::begun(count, &[])
     }
 
     /// The same, and waits until every node votes.
@@ -404,7 +404,8 @@ impl Network {
 
     fn begun(count: usize, flags: &[&str]) -> Self {
         let (bootstrap, folder) = bootstrap();
-        let flags: Vec<&str> = ["--bootstrap", &bootstrap.url].into_iter().chain(flags.iter().copied()).collect();
+        // The first node founds the message history, because the bootstrap node would take ten seconds to name it.
+        let flags: Vec<&str> = ["--bootstrap", &bootstrap.url, "--found"].into_iter().chain(flags.iter().copied()).collect();
         let first = Node::start(&flags);
         let nodes: Vec<Node> = std::iter::once(first).chain((1..count).map(|_| Node::joined(&bootstrap))).collect();
         for node in &nodes {

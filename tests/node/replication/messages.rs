@@ -3,17 +3,16 @@
 use std::thread;
 use std::time::Duration;
 
-use gossip_cdn_cluster::{Answer, Events, Node, Server, bootstrap, eventually};
+use gossip_cdn_cluster::{Answer, Events, Node, Server, bootstrap, bootstrap_command, eventually};
 use serde_json::Value;
 
 use super::transfers::Road;
 
-/// Starts a bootstrap node and nodes, and waits until all vote. The bootstrap node names the first one founder of the
-/// history.
+/// Starts a bootstrap node and nodes, and waits until all vote. The first one founds the history.
 fn founded(count: usize) -> (Vec<Node>, Server, tempfile::TempDir) {
     let (bootstrap, folder) = bootstrap();
-    let founder = Node::joined(&bootstrap);
-    eventually("it is named and founds", || voters(&founder) == 1);
+    let founder = Node::start(&["--bootstrap", &bootstrap.url, "--found"]);
+    eventually("it founds", || voters(&founder) == 1);
     let others = (1..count).map(|_| Node::joined(&bootstrap));
     let nodes: Vec<Node> = std::iter::once(founder).chain(others).collect();
     eventually("all of them vote", || nodes.iter().all(|node| voters(node) == count.min(7)));
@@ -367,4 +366,35 @@ fn what_is_wrong_is_said_and_changes_nothing() {
     let bytes = node.post_with("/-/messages?wait=delivered", &[("content-type", "image/png")], b"\xff\x00");
     let shown = node.get(&format!("/-/messages/{}", bytes.json()["id"].as_str().expect("named"))).json();
     assert_eq!((shown["encoding"].as_str(), shown["body"].as_str()), (Some("base64"), Some("/wA=")));
+}
+
+#[test]
+fn a_new_network_gets_its_founder_from_the_bootstrap_node_and_delivers_what_was_said_before() {
+    let (bootstrap, _folder) = bootstrap();
+    let nodes = [(); 3].map(|()| Node::joined(&bootstrap));
+    assert_eq!(say(&nodes[1], "early", "").status, 202);
+    eventually("all have the message", || nodes.iter().all(|node| bodies(node) == ["early"]));
+}
+
+#[test]
+fn a_newcomer_that_an_emptied_bootstrap_node_hears_first_joins_the_old_history() {
+    let (mut nodes, mut bootstrap, folder) = founded(3);
+    assert_eq!(say(&nodes[0], "old", "?wait=delivered").status, 201);
+    bootstrap.kill();
+    eventually("the old members miss it", || nodes.iter().all(|node| node.status()["bootstraps"][&bootstrap.url] == false));
+    // The old members are stopped until the newcomer has registered, so that it is the first.
+    for node in &nodes {
+        node.server.signal("STOP");
+    }
+    let emptied = Server::start(bootstrap_command().args(["--listen", bootstrap.authority(), "--data"]).arg(folder.path().join("empty")));
+    let newcomer = Node::joined(&emptied);
+    assert_eq!(say(&newcomer, "new", "").status, 202);
+    eventually("the newcomer has registered", || newcomer.status()["bootstraps"][&emptied.url] == true);
+    for node in &nodes {
+        node.server.signal("CONT");
+    }
+    nodes.push(newcomer);
+    for node in &nodes {
+        eventually("both messages are delivered", || history(node).len() == 2);
+    }
 }

@@ -41,7 +41,8 @@ struct Busy {
 
 fn busy() -> Busy {
     let (bootstrap, folder) = bootstrap();
-    let (node, other) = (Node::joined(&bootstrap), Node::alone());
+    let node = Node::start(&["--bootstrap", &bootstrap.url, "--found"]);
+    let other = Node::alone();
     let path = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8?name=plan.txt";
     node.put(path, b"one");
     other.put(path, b"two");

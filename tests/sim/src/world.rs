@@ -114,6 +114,10 @@ struct Registry {
     /// Whether it names a founder.
     names: bool,
     founder: Option<NodeId>,
+    /// It names nobody before this time. At the start of a world it does not wait, so that short runs have a log.
+    names_from: u64,
+    /// It has lost its disk, and nobody has registered since.
+    is_emptied: bool,
 }
 
 /// Many hosts and the network between them.
@@ -315,6 +319,11 @@ impl World {
     /// Stops the bootstrap node.
     pub fn stop_bootstrap(&mut self) {
         self.registry.down = true;
+    }
+
+    /// Starts the bootstrap node again with an empty disk.
+    pub fn start_empty_bootstrap(&mut self) {
+        self.registry = Registry { names: true, is_emptied: true, ..Registry::default() };
     }
 
     /// The identity of a host's node.

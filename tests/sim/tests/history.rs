@@ -414,3 +414,37 @@ fn a_voter_that_tells_two_others_different_batches_is_noticed_also_after_a_resta
         assert_eq!((world.forks(1), world.failure()), (vec![], None), "the nodes that are left agree");
     }
 }
+
+#[test]
+fn a_newcomer_at_an_emptied_bootstrap_node_joins_the_old_history_however_long_that_node_was_down() {
+    for down in [0, 7, 20, 45, 70, 100] {
+        let mut world = voters(3);
+        say_all(&mut world, 0);
+        world.stop_bootstrap();
+        world.run_for(seconds(down));
+        let newcomer = world.add();
+        world.start(newcomer);
+        say_all(&mut world, newcomer);
+        world.start_empty_bootstrap();
+        world.run_for(seconds(20));
+        assert_eq!(world.founding(newcomer), world.founding(0), "after {down} s");
+        assert_eq!(world.messages(), (4, 4), "after {down} s");
+        assert_all_alike(&world);
+    }
+}
+
+#[test]
+fn a_new_network_has_its_history_twelve_seconds_after_its_first_node_has_registered() {
+    let mut world = World::calm(1, false);
+    world.start_empty_bootstrap();
+    for _ in 0..3 {
+        let host = world.add();
+        world.start(host);
+        say_all(&mut world, host);
+    }
+    world.run_for(seconds(12));
+    assert!((0..3).all(|host| world.voters(host) == 3));
+    world.run_for(seconds(5));
+    assert_eq!(world.messages(), (6, 6));
+    assert_all_alike(&world);
+}

@@ -10,7 +10,7 @@ use gossip_cdn_protocol::log::outcome::RequestId;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::placement::transfer::Lane;
-use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, Request, SnapshotAnswer, SnapshotRequest};
+use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, JOIN_PERIOD, Join, Kind, Request, SnapshotAnswer, SnapshotRequest};
 use gossip_cdn_protocol::{BlobId, Command, Content, Input, Output, Persist};
 use rand::RngExt;
 
@@ -616,8 +616,11 @@ impl World {
         if self.registry.members.get(&claim.id).is_none_or(|held| claim.overrides(held)) {
             self.registry.members.insert(claim.id, claim.clone());
         }
+        if std::mem::take(&mut self.registry.is_emptied) {
+            self.registry.names_from = self.now + micros(JOIN_PERIOD);
+        }
         let may = self.registry.names && self.registry.founder.is_none();
-        if may && (join.body.may_found || join.body.log.is_some()) {
+        if may && (join.body.may_found && self.now >= self.registry.names_from || join.body.log.is_some()) {
             self.registry.founder = Some(claim.id);
         }
         let founder = self.registry.founder == Some(claim.id) && join.body.log.is_none();
