@@ -41,6 +41,12 @@ export const date = (time) => `${day(new Date(time))}, ${timeOfDay(new Date(time
 /** The time of day, with the date unless that is today. */
 export const clock = (time) => (day(new Date(time)) === day(new Date()) ? timeOfDay(new Date(time)) : date(time));
 
+/** The time in a hybrid logical clock timestamp, to the millisecond. Its last four hexadecimal digits are a counter. */
+export function stampTime(stamp) {
+  const millis = parseInt(stamp.slice(0, -4), 16);
+  return `${clock(millis)}.${String(millis % 1000).padStart(3, '0')}`;
+}
+
 /** The host and port of a base URL. */
 export const host = (address) => address.replace(/^[a-z]+:\/\//i, '');
 

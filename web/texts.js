@@ -1,6 +1,6 @@
 // All user-visible texts of the console.
 
-import { brief, count, size, span } from './format.js';
+import { count, size, span } from './format.js';
 
 export const plural = (number, one, many) => `${count(number)} ${number === 1 ? one : many}`;
 
@@ -184,10 +184,10 @@ export const conflicts = {
   lead: 'When two nodes write the same file independently, all nodes serve the same version (the winner). The other versions (siblings) are kept until the file is written again.',
   none: 'No conflicts.', noneHint: 'No file has concurrent versions.',
   winner: 'winner', sibling: 'sibling', tombstone: 'deleted', settings: 'bucket settings',
-  writer: 'Written by', when: 'Modified', stamp: 'Timestamp', clock: 'Vector clock', hash: 'BLAKE3',
+  writer: 'Written by', when: 'Modified', clock: 'Vector clock', hash: 'BLAKE3',
   choose: 'Make this the winner', keep: 'Keep the winner', download: 'Download',
   chosen: 'Conflict resolved: this version replaces the other versions on every node.',
-  label: (what, writer) => `${what}: the version written by node ${brief(writer)}`,
+  label: (what, writer) => `${what}: the version written by ${writer}`,
   reason: 'Why the winner was chosen',
 };
 

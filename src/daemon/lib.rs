@@ -408,6 +408,8 @@ fn spawn_service_jobs(
     let make = service.clone();
     jobs.spawn("suspect-pieces", async move || make().repair_suspects().await);
     let make = service.clone();
+    jobs.spawn("member-names", async move || make().learn_names().await);
+    let make = service.clone();
     jobs.spawn("links", async move || make().watch_links().await);
     let make = service.clone();
     jobs.spawn("domains", async move || make().follow_sites().await);

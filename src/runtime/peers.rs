@@ -19,6 +19,7 @@ mod combiner;
 mod connector;
 mod greeter;
 pub mod lan;
+pub mod names;
 mod remote_payload;
 mod remote_reader;
 pub mod reports;

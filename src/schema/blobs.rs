@@ -1,5 +1,7 @@
 //! Response types of the blob API.
 
+pub mod conflicts;
+
 use std::collections::BTreeMap;
 
 use gossip_cdn_model::{BlobId, Payload, Record, Version, VersionId, WallTime};
@@ -81,6 +83,10 @@ pub struct Versions {
     pub winner: String,
     /// An explanation of why that version is the current one.
     pub reason: String,
+    /// The name of each node in the vector clocks, by its id. A node without a unique name appears with its address. A
+    /// client that may not list the members gets only ids.
+    #[serde(default)]
+    pub names: BTreeMap<String, String>,
     /// Whether `url` opens without a key.
     pub public: bool,
     /// The object's own ACL, `private` or `public-read`. Absent if its bucket alone decides who may read it.

@@ -2,7 +2,7 @@
 
 import { ask, read } from '../api.js';
 import { arrange, h, keepFocus, show, toast } from '../dom.js';
-import { brief, called, date, size, tame } from '../format.js';
+import { brief, called, date, size, stampTime, tame } from '../format.js';
 import { calmly, follow, inTurn } from '../live.js';
 import { notice, problem, why } from '../notices.js';
 import { preview } from './preview.js';
@@ -76,8 +76,9 @@ function card(found, version, wins, done) {
   const named = found.versions.find((each) => each.bucket);
   const mayChoose = may(version.deleted ? 'delete' : 'write', named?.bucket, named?.key);
   const hasBytes = !version.deleted && version.key !== '';
+  const nameOf = (node) => (found.names[node] === node ? brief(node) : found.names[node] ?? brief(node));
   const what = wins ? texts.keep : texts.choose;
-  const choose = h('button', { type: 'button', className: wins ? 'quiet' : '', 'aria-label': texts.label(what, version.writer) }, what);
+  const choose = h('button', { type: 'button', className: wins ? 'quiet' : '', 'aria-label': texts.label(what, nameOf(version.writer)) }, what);
   choose.addEventListener('click', async () => {
     choose.disabled = true;
     try {
@@ -88,9 +89,9 @@ function card(found, version, wins, done) {
     } catch (error) { choose.disabled = false; toast(general.failed(why(error))); }
   });
   const rows = [
-    [texts.when, date(version.created)], [texts.writer, h('code', { title: version.writer }, brief(version.writer))], [texts.stamp, h('code', null, version.stamp)],
+    [texts.when, date(version.created)], [texts.writer, h('span', { title: version.writer }, nameOf(version.writer))],
     version.blake3 ? [texts.hash, h('code', { className: 'hash' }, version.blake3)] : null,
-    [texts.clock, h('ul', { className: 'clock' }, Object.entries(version.clock).map(([node, stamp]) => h('li', null, h('code', null, `${brief(node)} ${stamp}`))))],
+    [texts.clock, h('ul', { className: 'clock' }, Object.entries(version.clock).map(([node, stamp]) => h('li', { title: stamp }, `${nameOf(node)}: ${stampTime(stamp)}`)))],
   ];
   return h('li', { className: wins ? 'version wins' : 'version' },
     h('p', { className: 'head' }, h('span', { className: wins ? 'chip good' : 'chip' }, wins ? texts.winner : texts.sibling),

@@ -212,7 +212,7 @@ impl Core {
     }
 
     fn publish(&self, outputs: &[Output]) {
-        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, missed, time: _ } =
+        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, missed, time: _, names: _ } =
             &*self.outlets.published;
         is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         is_accepted.store(self.node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
@@ -274,7 +274,7 @@ impl Core {
                     self.outlets.joined.send_replace(());
                 }
                 self.changes.on_event(&event);
-                self.event_log.write(&event);
+                self.event_log.write(&event, &self.outlets.published.names);
             }
             Output::Stop(fault) => {
                 tracing::debug!(%fault, "the protocol core stopped because of a storage error");

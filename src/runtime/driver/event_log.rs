@@ -10,6 +10,8 @@ use std::time::Duration;
 use gossip_cdn_protocol::{Event, MemberState, Reachability};
 use tokio::time::Instant;
 
+use crate::peers::names::Names;
+
 const SPAN: Duration = Duration::from_secs(10);
 const MOST: u32 = 100;
 
@@ -26,11 +28,11 @@ impl EventLog {
         Self { since: Instant::now(), counts: HashMap::new() }
     }
 
-    pub(super) fn write(&mut self, event: &Event) {
+    pub(super) fn write(&mut self, event: &Event, names: &Names) {
         // These events are only for debugging and need no warning when there are many.
         let is_quiet = matches!(event, Event::NoHolder(_) | Event::Delivered(_));
         match self.count(event) {
-            ..=MOST => log(event),
+            ..=MOST => log(event, names),
             count if count == MOST + 1 && !is_quiet => {
                 tracing::warn!("too many similar log messages; suppressing them for up to {} s", SPAN.as_secs())
             }
@@ -49,14 +51,18 @@ impl EventLog {
     }
 }
 
-fn log(event: &Event) {
+fn log(event: &Event, names: &Names) {
     match event {
-        Event::MemberChanged(id, MemberState::Alive) => tracing::info!(member = %id, "member is alive"),
-        Event::MemberChanged(id, MemberState::Left) => tracing::info!(member = %id, "member has left"),
-        Event::MemberChanged(id, MemberState::Forgotten) => {
-            tracing::warn!(member = %id, "member was removed from the network (forgotten or expelled)")
+        Event::MemberChanged(id, MemberState::Alive) if names.knows(*id) => {
+            tracing::info!(member = %id, "the peer {} is alive again", names.label(*id));
         }
-        Event::MemberChanged(id, state) => tracing::warn!(member = %id, "member is {}", state.name()),
+        // The first meeting is logged when the name is known.
+        Event::MemberChanged(id, MemberState::Alive) => tracing::debug!(member = %id, "a peer is alive"),
+        Event::MemberChanged(id, MemberState::Left) => tracing::info!(member = %id, "the peer {} has left", names.label(*id)),
+        Event::MemberChanged(id, MemberState::Forgotten) => {
+            tracing::warn!(member = %id, "the peer {} was removed from the network (forgotten or expelled)", names.label(*id))
+        }
+        Event::MemberChanged(id, state) => tracing::warn!(member = %id, "the peer {} is {}", names.label(*id), state.name()),
         Event::Conflict(blob) => tracing::info!(%blob, "a blob was written concurrently; reads return one version, but all are kept"),
         Event::Misbehaved(sender, kind, what) => tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}"),
         Event::Refuted(incarnation) => tracing::info!(incarnation, "this node was wrongly reported as down and has corrected the report"),

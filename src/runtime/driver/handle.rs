@@ -32,6 +32,7 @@ use super::changes::Changes;
 use super::core::Message;
 use super::exchanged::Exchanged;
 use super::outlets::{LogPersists, Outlets, Published};
+use crate::peers::names::Names;
 use crate::relays::Routes;
 
 /// Most commands and requests waiting for the driver.
@@ -150,6 +151,11 @@ impl Handle {
     pub fn missed_restrictions(&self) -> Option<MissedRestrictions> {
         let missed = self.published.missed.read();
         (!missed.is_empty()).then(|| missed.clone())
+    }
+
+    /// The names of the members.
+    pub fn names(&self) -> &Names {
+        &self.published.names
     }
 
     /// The routes to hidden members.

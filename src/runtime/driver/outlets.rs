@@ -9,6 +9,7 @@ use gossip_cdn_protocol::node::MissedRestrictions;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use crate::peers::names::Names;
 use crate::relays::Routes;
 
 /// What the core tells its handles without being asked.
@@ -32,6 +33,8 @@ pub(super) struct Published {
     pub(super) is_called: AtomicBool,
     /// The routes to hidden members. They are updated only when a member has changed.
     pub(super) routes: Routes,
+    /// The names of the members, for the log. A background job learns them.
+    pub(super) names: Names,
     /// Whether the store alone answers a linearizable read.
     pub(super) needs_no_barrier: AtomicBool,
     /// See [`super::Handle::early_versions`].

@@ -89,7 +89,7 @@ impl Reports {
 }
 
 /// The report in an answer, if the answer is from that node.
-fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
+pub(super) fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
     #[derive(Deserialize)]
     struct Status {
         id: NodeId,

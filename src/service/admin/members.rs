@@ -14,6 +14,9 @@ use super::before;
 use crate::network::is_answering;
 use crate::{Error, Service};
 
+/// How often a node looks for members whose names it does not know.
+const NAMES_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What has become of an introduction to another node.
 #[derive(Debug)]
 pub enum Introduced {
@@ -27,6 +30,22 @@ impl Service {
     /// The members that this node knows, itself included.
     pub async fn members(&self) -> Result<Vec<MemberResponse>, Error> {
         self.describe_members(&self.driver.members().await?).await
+    }
+
+    /// Learns the names of the members as they appear. Runs until the node stops.
+    pub async fn learn_names(&self) {
+        loop {
+            // The core gives no answer while the store is being repaired.
+            if let Ok(members) = self.driver.members().await {
+                self.driver.names().learn(self.id(), &self.settings.name, &self.peers, &members).await;
+            }
+            tokio::time::sleep(NAMES_INTERVAL).await;
+        }
+    }
+
+    /// What people call a node: its name, or else its address or its id.
+    pub fn label_of(&self, id: NodeId) -> String {
+        self.driver.names().label(id)
     }
 
     /// The members that do not answer, but may come back with their copies.

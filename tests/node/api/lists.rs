@@ -122,7 +122,7 @@ fn versions_tell_the_winner_its_siblings_and_why() {
     let version = answer.header("version");
     let (stamp, origin) = version.split_once('.').unwrap();
     let told = node.get(&format!("{PATH}/versions")).json();
-    assert_eq!(keys(&told), ["id", "public", "reason", "url", "versions", "winner"]);
+    assert_eq!(keys(&told), ["id", "names", "public", "reason", "url", "versions", "winner"]);
     assert_eq!((&told["id"], &told["winner"]), (&GUID.into(), &version.into()));
     assert!(!told["reason"].as_str().unwrap().is_empty());
     let [only] = &told["versions"].as_array().unwrap()[..] else { panic!("{told}") };

@@ -365,7 +365,7 @@ fn versions_say_why_the_winner_won_and_the_loser_can_be_got() {
     let shown = run(at(&a), &["versions", UNKNOWN]).expect(0);
     assert!(shown.lines()[0].starts_with("winner") && shown.lines()[0].contains(b.id()), "{}", shown.text());
     assert!(shown.lines()[1].starts_with("sibling") && shown.lines()[1].contains(a.id()));
-    assert!(shown.said.contains("stamp"), "the reason: {}", shown.said);
+    assert!(shown.said.contains("the later one wins"), "the reason: {}", shown.said);
 
     let json = run(at(&a), &["versions", UNKNOWN, "--json"]).expect(0).json();
     for entry in json["versions"].as_array().unwrap() {

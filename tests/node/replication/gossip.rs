@@ -49,8 +49,10 @@ fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser()
     assert_eq!(a.put_with(path, &[("content-type", "text/plain")], b"from a").status, 201);
     assert_eq!(b.put_with(path, &[("content-type", "text/plain")], b"from b").status, 201);
     a.introduce(&b);
-    eventually("both have both versions", || {
-        [&a, &b].iter().all(|node| node.get(&format!("{path}/versions")).json()["versions"].as_array().unwrap().len() == 2)
+    // Nodes on one machine have the same name, so they are called by their addresses once they have met.
+    let names = serde_json::json!({ a.id(): a.server.url, b.id(): b.server.url });
+    eventually("both have both versions, and know their writers", || {
+        [&a, &b].iter().all(|node| node.get(&format!("{path}/versions")).json()["names"] == names)
     });
     let [at_a, at_b] = [&a, &b].map(|node| {
         let mut told = node.get(&format!("{path}/versions")).json();
@@ -62,9 +64,9 @@ fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser()
     let reason = at_a["reason"].as_str().unwrap();
     for version in at_a["versions"].as_array().unwrap() {
         assert!(version["clock"].as_object().is_some_and(|clock| clock.len() == 1));
-        for told in ["stamp", "writer"] {
-            assert!(reason.contains(version[told].as_str().unwrap()), "{told} in {reason}");
-        }
+        let writer = names[version["writer"].as_str().unwrap()].as_str().unwrap();
+        let time = version["created"].as_str().unwrap().replace('T', " ").replace('Z', " UTC");
+        assert!(reason.contains(writer) && reason.contains(&time), "{writer} and {time} in {reason}");
     }
     let loser = at_a["versions"].as_array().unwrap().iter().find(|version| version["writer"] == a.id()).unwrap();
     let loser_path = format!("{path}?version={}", loser["version"].as_str().unwrap());

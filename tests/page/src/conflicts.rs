@@ -16,7 +16,7 @@ fn a_conflict_made_by_two_nodes_is_seen_at_both_and_settled_by_a_press() {
     one.introduce(&two);
     let browser = Browser::at(&one.url("/#/conflicts"));
     browser.eventually("two versions, side by side", "document.querySelectorAll('.version').length === 2");
-    browser.says(".conflict", "their timestamps");
+    browser.says(".conflict", "the later one wins");
     browser.says("#views", "1");
     browser.says("pre", "by one");
     browser.says("pre", "by two");
