@@ -178,7 +178,7 @@ class Upload {
 function resultCard(blob) {
   const meter = may('read') ? spreadMeter() : null;
   if (meter) meters.add({ id: blob.id, ...holders(blob.id, meter.heard) });
-  const link = h('code', { className: 'link', tabIndex: 0 }, blob.url);
+  const link = h('a', { className: 'link', href: blob.url, target: '_blank', rel: 'noreferrer' }, blob.url);
   const copy = copyButton(blob.url, files.copyLink, '');
   const expiry = h('span', { className: 'soft small' }, blob.until && share.expires(date(blob.until)));
   const revoked = () => { link.remove(); copy.remove(); show(expiry, share.revoked); blob.until = undefined; };

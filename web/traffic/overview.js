@@ -3,8 +3,9 @@
 import { read } from '../api.js';
 import { figures, h, keepFocus, show } from '../dom.js';
 import { dropInto, picker } from '../files/drop.js';
-import { section as uploads } from '../files/uploads.js';
+import { onUploaded, section as uploads } from '../files/uploads.js';
 import { count, size } from '../format.js';
+import { calmly } from '../live.js';
 import { problem } from '../notices.js';
 import { may } from '../rights.js';
 import { files, general, titles } from '../texts.js';
@@ -15,13 +16,18 @@ export function overviewView(place) {
   const state = h('div', { className: 'overview', 'data-id': 'state' }, h('p', { className: 'soft' }, general.loading));
   const traffic = trafficPanel();
   place.append(h('div', { className: 'title' }, h('h1', null, titles.overview), may('create') && picker(files.upload, {})), uploads, state, traffic.element);
+  let hasUploaded = false;
   const reader = regularly(async () => {
+    // The node would answer with a count from before the upload.
+    const counts = hasUploaded ? '/-/health?fresh' : '/-/health';
+    hasUploaded = false;
     try {
-      const [network, health, placement] = await Promise.all(['/-/network', '/-/health', '/-/placement'].map((path) => read(path)));
+      const [network, health, placement] = await Promise.all(['/-/network', counts, '/-/placement'].map((path) => read(path)));
       keepFocus(place, () => show(state, figures([nodes(network), copies(health), ...space(health, placement)])));
     } catch (error) { show(state, problem(error, reader.again)); }
   });
-  const stops = [reader.stop, traffic.stop, dropInto(may('create') ? {} : null)];
+  onUploaded(calmly(() => { hasUploaded = true; reader.again(); }));
+  const stops = [() => onUploaded(() => {}), reader.stop, traffic.stop, dropInto(may('create') ? {} : null)];
   return () => stops.forEach((stop) => stop());
 }
 

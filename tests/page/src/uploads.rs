@@ -175,3 +175,16 @@ fn an_upload_that_is_refused_says_why_and_can_be_tried_again() {
     browser.says(".upload .note", "not uploaded");
     assert!(browser.text(".upload").contains("Try again"));
 }
+
+#[test]
+fn the_link_of_a_first_upload_can_be_clicked_and_the_overview_counts_the_file() {
+    let node = Node::alone();
+    let browser = Browser::at(&node.url("/"));
+    browser.says(".overview", "0 bytes");
+    // Without the regular updates, only the upload itself can bring the new figures.
+    browser.js("for (let timer = setInterval(() => {}, 1000); timer > 0; timer -= 1) clearInterval(timer);", vec![]);
+    drop_files(&browser, "[new File(['hello'], 'hello.txt')]");
+    browser.says(".overview", "5 bytes");
+    let link = browser.js("return document.querySelector('.result a.link').href", vec![]);
+    assert_eq!(send("GET", link.as_str().unwrap(), &[], None).text(), "hello");
+}
