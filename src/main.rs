@@ -10,7 +10,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use gossip_cdn_cli::{ClientCommand, DownloadArgs, USAGE, backup_url, download_backup, usage};
 use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig, ROOT_KEY_HELP};
-use gossip_cdn_daemon::{self as daemon, RestoreArgs, RestoreError, RunError};
+use gossip_cdn_daemon::{self as daemon, Announcement, RestoreArgs, RestoreError, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
 
@@ -160,8 +160,13 @@ fn main() {
 }
 
 fn node(config: NodeConfig) -> i32 {
-    let announce = |address, id| {
-        print(format!("listening on http://{address} node {id}\n").as_bytes());
+    let announce = |Announcement { id, name, address, console, folder }| {
+        // Scripts read the first line. A wildcard address gets no scheme, because no browser could open it.
+        let scheme = if address.ip().is_unspecified() { "" } else { "http://" };
+        let folder = folder.display();
+        print(
+            format!("listening on {scheme}{address} node {id}\n  name     {name}\n  console  {console}\n  data     {folder}\n").as_bytes(),
+        );
     };
     serve(config.log_format, &config.log.clone(), daemon::run_node(config, announce))
 }

@@ -148,7 +148,7 @@ class Node:
             piped.write(input)
         with self.process.stdout as output:
             line = output.readline() if select.select([output], [], [], PROCESS_DEADLINE)[0] else ""
-        if not line.startswith("listening on http://"):
+        if not line.startswith("listening on "):
             raise Failure(f"{self} did not start\n{self.log.read_text()[-2000:] if self.log else ''}")
         return line.split()[2].removeprefix("http://")
 

@@ -136,12 +136,16 @@ pub(super) async fn advertised(config: &NodeConfig, listening: SocketAddr, conta
     let is_ipv4 = listening.is_ipv4();
     let routed = if others.is_empty() { None } else { Some(wait_for_route(others, is_ipv4).await?) };
     // Nodes on other machines may join later, and they cannot use a loopback address.
-    let default_route = || route_to(&UNROUTED, is_ipv4);
-    let found = routed.filter(|ip| !ip.is_loopback()).or_else(default_route).or(routed);
+    let found = routed.filter(|ip| !ip.is_loopback()).or_else(|| default_route(is_ipv4)).or(routed);
     let loopback = if is_ipv4 { IpAddr::from(Ipv4Addr::LOCALHOST) } else { Ipv6Addr::LOCALHOST.into() };
     let address = SocketAddr::new(found.unwrap_or(loopback), listening.port());
     tracing::info!(%address, "listening on all interfaces; chose an address to advertise to other nodes (--advertise sets another)");
     Ok(Advertised { url: format!("http://{address}"), is_unknown: found.is_none() })
+}
+
+/// The address of this machine that leads to the internet, if it has a default route.
+pub(crate) fn default_route(is_ipv4: bool) -> Option<IpAddr> {
+    route_to(&UNROUTED, is_ipv4)
 }
 
 /// Waits until [`route_to`] finds a route.

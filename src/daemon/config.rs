@@ -39,7 +39,7 @@ use gossip_cdn_protocol::model::member::{MAX_ADDRESS, MAX_NAME, is_base_url, is_
 use gossip_cdn_protocol::model::object;
 use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_schema::size::Size;
-use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
+use gossip_cdn_server::logging::LogFormat;
 use gossip_cdn_server::timeout::{CLIENT_IDLE, ClientTimeout};
 use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
@@ -316,6 +316,11 @@ impl NodeConfig {
         self.key.is_some() || self.closed || self.join.is_some() || self.secrets.is_some()
     }
 
+    /// The data folder of a node that listens on that port.
+    pub(crate) fn folder(&self, port: u16) -> PathBuf {
+        self.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")))
+    }
+
     /// The bootstrap nodes that the operator has named, without the default one.
     pub fn named_bootstraps(&self) -> &[String] {
         if self.bootstrap_unsaid { &[] } else { &self.bootstrap }
@@ -446,7 +451,7 @@ pub struct BootstrapConfig {
     #[arg(long, value_name = "FORMAT", default_value = "pretty")]
     pub log_format: LogFormat,
     /// Log filter, such as "info" or "info,gossip_cdn_bootstrap=debug"
-    #[arg(long, value_name = "FILTER", default_value = DEFAULT_FILTER)]
+    #[arg(long, value_name = "FILTER", default_value = "info")]
     pub log: String,
 }
 

@@ -11,6 +11,7 @@
 
 pub mod acme;
 mod address;
+mod announcer;
 mod archive;
 pub mod config;
 mod demo;
@@ -69,11 +70,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
 
+pub use self::announcer::Announcement;
 pub use self::demo::{RunningDemo, run_demo};
 pub use self::error::{RunError, StartError};
 pub use self::restore::{RestoreArgs, RestoreError, Restored, restore};
 use crate::acme::Certificates;
 use crate::address::{Advertised, Contacts};
+use crate::announcer::Announcer;
 use crate::config::{LISTEN, NodeConfig};
 use crate::enrolment::SecondNetwork;
 use crate::https::Https;
@@ -201,27 +204,11 @@ impl RunningNode {
     }
 }
 
-/// Tells the operator and systemd once that the node answers requests, which it may do before it has a network.
-#[derive(Default)]
-struct Announcer(Option<Box<dyn FnOnce(SocketAddr, NodeId)>>);
-
-impl Announcer {
-    fn announce(&mut self, address: SocketAddr, id: NodeId) {
-        let Some(announce) = self.0.take() else { return };
-        announce(address, id);
-        // `systemctl start` returns only now, so the next command finds the node. Without systemd, this does nothing.
-        #[cfg(target_os = "linux")]
-        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-            tracing::warn!(%error, "cannot tell systemd that the node has started");
-        }
-    }
-}
-
-/// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` with the node's address
-/// and id when it answers requests.
-pub async fn run_node(config: NodeConfig, announce: impl FnOnce(SocketAddr, NodeId) + 'static) -> Result<(), RunError> {
+/// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` when the node answers
+/// requests.
+pub async fn run_node(config: NodeConfig, announce: impl FnOnce(Announcement) + 'static) -> Result<(), RunError> {
     let mut shutdown = std::pin::pin!(gossip_cdn_server::signals::shutdown().map_err(StartError::System)?);
-    let mut announcer = Announcer(Some(Box::new(announce)));
+    let mut announcer = Announcer::new(config.clone(), announce);
     // The start may wait for the network, so a signal can interrupt it.
     let mut node = tokio::select! {
         node = start_announcing(config.clone(), &mut announcer) => node?,
@@ -285,7 +272,7 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     let redirector = redirector.map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
     let dns = Dns::new(config.dns.clone());
     let name_server = NameServer::open(&dns).map_err(StartError::Config)?;
-    let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")));
+    let dir = config.folder(port);
     let restored = Marker::at_start(&dir)?;
     let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir, announcer)).await?;
     let address = listener.local_addr()?;
@@ -334,7 +321,7 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     if let Some(wanted) = config.setup.clone() {
         jobs.spawn("setup", move || setup::run(service(), wanted));
     }
-    tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
+    tracing::debug!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
     Ok(RunningNode {
         id,
         address,

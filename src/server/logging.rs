@@ -11,7 +11,7 @@ use std::io::{self, BufWriter, IsTerminal};
 use clap::ValueEnum;
 use serde::Deserialize;
 use tracing_appender::non_blocking::WorkerGuard;
-use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::fmt::format::DefaultFields;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -19,8 +19,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use self::fields::Shortening;
 use self::queue::Queue;
 
-/// The default filter of the log.
-pub const DEFAULT_FILTER: &str = "info,actix_server=warn";
+/// The library that logs the start and the end of each worker thread at the level `info`.
+const WORKERS: &str = "actix_server";
 
 /// The format of the log's lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ValueEnum)]
@@ -43,7 +43,10 @@ pub struct FilterError(#[from] ParseError);
 pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, FilterError> {
     // With this kind of filter, only a line's place in the code decides whether it is logged. So this is decided once.
     // The crate s3s logs every refusal as an error, and signatures at `debug`.
-    let filter = filter.parse::<Targets>()?.with_target("s3s", tracing_subscriber::filter::LevelFilter::OFF);
+    let mut filter = filter.parse::<Targets>()?.with_target("s3s", LevelFilter::OFF);
+    if filter.default_level() == Some(LevelFilter::INFO) && filter.iter().all(|(target, _)| target != WORKERS) {
+        filter = filter.with_target(WORKERS, LevelFilter::WARN);
+    }
     let (writer, guard) = Queue::start(BufWriter::new(io::stderr()), format);
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let log = tracing_subscriber::registry().with(filter);

@@ -8,3 +8,4 @@ mod cli_messages;
 mod demo;
 mod library;
 pub(crate) mod middleman;
+mod start;

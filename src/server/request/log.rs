@@ -57,7 +57,7 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
             tracing::event!(target: $target, $level, %client, key, rejected_key, host, %method, path, operation, status, error, $($more)+)
         };
     }
-    if path.starts_with("/gossip/") || matches!(path, "/join" | "/healthz" | "/readyz" | "/metrics") {
+    if path.starts_with("/gossip/") || matches!(path, "/join" | "/invitation" | "/healthz" | "/readyz" | "/metrics" | "/-/status") {
         log!(module_path!(), Level::DEBUG, bytes, micros, "answered");
     } else {
         log!(module_path!(), Level::INFO, bytes, micros, cache = details.cache.map(|cache| cache.name), "answered");

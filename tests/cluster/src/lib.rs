@@ -96,7 +96,9 @@ impl Server {
             let status = child.wait();
             panic!("{command:?} said {line:?} and ended with {status:?}");
         };
-        Self { url: url.to_owned(), said: said.to_owned(), child, running }
+        // A wildcard address has no scheme, because no browser could open it.
+        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+        Self { url, said: said.to_owned(), child, running }
     }
 
     /// Kills the process at once.

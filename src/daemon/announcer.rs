@@ -1,0 +1,81 @@
+//! Tells the operator and systemd that a node has started.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use gossip_cdn_protocol::NodeId;
+
+use crate::address::default_route;
+use crate::config::NodeConfig;
+
+/// What the operator needs to know about a node that answers requests. It may not have a network yet.
+#[derive(Debug)]
+pub struct Announcement {
+    /// The node's id.
+    pub id: NodeId,
+    /// The node's name.
+    pub name: String,
+    /// Where it listens, which may be a wildcard address.
+    pub address: SocketAddr,
+    /// The URL of its console.
+    pub console: String,
+    /// Its data folder.
+    pub folder: PathBuf,
+}
+
+/// Makes the announcement once, however often it is asked to. The default one announces nothing.
+#[derive(Default)]
+pub(crate) struct Announcer(Option<Box<dyn FnOnce(SocketAddr, NodeId)>>);
+
+impl Announcer {
+    pub(crate) fn new(config: NodeConfig, print: impl FnOnce(Announcement) + 'static) -> Self {
+        Self(Some(Box::new(move |address, id| {
+            let console = console_url(&config, address);
+            print(Announcement { id, address, console, folder: config.folder(address.port()), name: config.name });
+        })))
+    }
+
+    pub(crate) fn announce(&mut self, address: SocketAddr, id: NodeId) {
+        let Some(announce) = self.0.take() else { return };
+        announce(address, id);
+        // `systemctl start` returns only now, so the next command finds the node. Without systemd, this does nothing.
+        #[cfg(target_os = "linux")]
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+            tracing::warn!(%error, "cannot tell systemd that the node has started");
+        }
+    }
+}
+
+/// The URL at which a browser most likely reaches a node that listens at `address`.
+fn console_url(config: &NodeConfig, address: SocketAddr) -> String {
+    let certified = config.acme.as_ref().and_then(|acme| acme.names.first()).map(|name| format!("https://{name}"));
+    if let Some(url) = config.public_url.clone().or(certified) {
+        return url;
+    }
+    if !address.ip().is_unspecified() {
+        return format!("http://{address}");
+    }
+    match (&config.advertise, default_route(address.is_ipv4())) {
+        (Some(url), _) => url.clone(),
+        (None, Some(ip)) => format!("http://{}", SocketAddr::new(ip, address.port())),
+        (None, None) => format!("http://localhost:{}", address.port()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_url_of_the_console_is_never_a_wildcard_address() {
+        let everywhere = "0.0.0.0:443".parse().unwrap();
+        let plain = NodeConfig::default();
+        assert_eq!(console_url(&plain, "127.0.0.1:7701".parse().unwrap()), "http://127.0.0.1:7701");
+        let found = console_url(&plain, everywhere);
+        assert!(!found.contains("//0.0.0.0") && found.ends_with(":443"), "{found}");
+        let advertised = NodeConfig { advertise: Some("http://a.example:443".into()), ..plain };
+        assert_eq!(console_url(&advertised, everywhere), "http://a.example:443");
+        let public = NodeConfig { public_url: Some("https://cdn.example".into()), ..advertised };
+        assert_eq!(console_url(&public, everywhere), "https://cdn.example");
+    }
+}
