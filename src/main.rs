@@ -10,6 +10,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use gossip_cdn_cli::{ClientCommand, DownloadArgs, USAGE, backup_url, download_backup, usage};
 use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig, ROOT_KEY_HELP};
+use gossip_cdn_daemon::demo::{Addresses, DemoCommand};
 use gossip_cdn_daemon::{self as daemon, Announcement, RestoreArgs, RestoreError, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
@@ -41,9 +42,17 @@ enum Command {
     /// Run a bootstrap node, which introduces new nodes to a network
     #[command(after_help = "Example: gossip-cdn bootstrap --listen 127.0.0.1:7700 --data ./bootstrap")]
     Bootstrap(BootstrapConfig),
-    /// Run a bootstrap node and several nodes in one process, to try it out
-    #[command(after_help = "Example: gossip-cdn demo --nodes 5")]
-    Demo(DemoConfig),
+    /// Run a small network in one process, to try it out; the subcommands control a demo that is running
+    #[command(
+        after_help = "Example: gossip-cdn demo --nodes 5\n         gossip-cdn demo cut node-3",
+        args_conflicts_with_subcommands = true
+    )]
+    Demo {
+        #[command(flatten)]
+        config: DemoConfig,
+        #[command(subcommand)]
+        command: Option<DemoCommand>,
+    },
     /// Prepare a data folder from a backup; then start the node on it
     ///
     /// The restored node has the files, access keys and shared links of the backup, and a new id. In a network, it
@@ -87,6 +96,8 @@ enum Invocation {
     Bootstrap(BootstrapConfig),
     /// Serve as a small network.
     Demo(DemoConfig),
+    /// Change or show a running demo.
+    ControlDemo(DemoCommand),
     /// Prepare a data folder.
     Restore(RestoreArgs, DownloadArgs),
     /// Write the manual pages into this folder.
@@ -124,7 +135,8 @@ fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invo
             NodeConfig::resolve(*arguments, by_hand).map(|config| Invocation::Node(Box::new(config))).map_err(Misuse::Config)
         }
         Command::Bootstrap(config) => config.check().map(|()| Invocation::Bootstrap(config)).map_err(Misuse::Config),
-        Command::Demo(config) => config.check().map(|()| Invocation::Demo(config)).map_err(Misuse::Config),
+        Command::Demo { command: Some(command), .. } => Ok(Invocation::ControlDemo(command)),
+        Command::Demo { config, command: None } => config.check().map(|()| Invocation::Demo(config)).map_err(Misuse::Config),
         Command::Restore { arguments, download } => Ok(Invocation::Restore(arguments, download)),
         Command::Completions { shell } => Ok(Invocation::Print(completions(shell))),
         Command::Manual { folder } => Ok(Invocation::Manual(folder)),
@@ -146,6 +158,7 @@ fn main() {
         Ok(Invocation::Node(config)) => (node(*config), None),
         Ok(Invocation::Bootstrap(config)) => (bootstrap(config), None),
         Ok(Invocation::Demo(config)) => (demo(config), None),
+        Ok(Invocation::ControlDemo(command)) => (control_demo(command), None),
         Ok(Invocation::Restore(arguments, download)) => (restore(arguments, download), None),
         Ok(Invocation::Manual(folder)) => (manual(&folder), None),
         Ok(Invocation::Print(text)) => (print(&text), None),
@@ -179,29 +192,46 @@ fn bootstrap(config: BootstrapConfig) -> i32 {
 }
 
 fn demo(config: DemoConfig) -> i32 {
-    let origin = config.cached().cloned();
-    let announce = |demo: &daemon::RunningDemo| {
-        let mut text = format!("listening on http://{} bootstrap\n", demo.bootstrap.address);
-        for node in &demo.nodes {
-            text.push_str(&format!("listening on http://{} node {}\n", node.address, node.id));
-        }
-        if let Some(node) = demo.nodes.first() {
-            text.push_str(&format!(
-                "\nEvery node is an S3 endpoint too. Try:\n  export AWS_ENDPOINT_URL=http://{} AWS_ACCESS_KEY_ID={DEMO_KEY} \
-                 AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  aws --endpoint-url $AWS_ENDPOINT_URL s3 cp README.md s3://demo/\n",
-                node.address
-            ));
-        }
-        if let Some((origin, node)) = origin.zip(demo.nodes.first()) {
-            let (url, node) = (format!("http://{}:{}/", DemoConfig::CACHED_NAME, node.address.port()), node.address);
-            text.push_str(&format!(
-                "\nAll nodes are one cache in front of {origin}. Try this twice with the path of a file, and look at Cache-Status:\n  curl -s -o /dev/null -D - {url}\n\
-                 Then empty the cache:\n  gossip-cdn purge {url} --prefix --node http://{node}\n"
-            ));
-        }
-        print(text.as_bytes());
+    let announce = |addresses: &Addresses| {
+        print(demo_welcome(&config, addresses).as_bytes());
     };
-    serve(config.log_format, &config.log.clone(), daemon::run_demo(config, announce))
+    serve(config.log_format, &config.log, daemon::demo::run(config.clone(), announce))
+}
+
+/// Lists the servers of a demo, and suggests what to try first.
+fn demo_welcome(config: &DemoConfig, Addresses { console, bootstrap, nodes }: &Addresses) -> String {
+    let mut text = format!("The demo is running, with its data in {}. Ctrl-C stops it.\n\n", config.data.display());
+    text += &format!("  console    http://{console}\n");
+    for (name, address) in nodes {
+        text += &format!("  {name:9}  http://{address}\n");
+    }
+    text += &format!("  bootstrap  http://{bootstrap}\n");
+    let node = nodes[0].1;
+    text += &format!(
+        "\nOpen the console in a browser, to watch the nodes gossip, stop them and cut them off.\n\
+         Or upload a file in another terminal. Its link also works with the port of any other node:\n  \
+         echo hello | curl -T - http://{node}/hello.txt\n\
+         \nEvery node is an S3 endpoint too:\n  \
+         export AWS_ENDPOINT_URL=http://{node} AWS_ACCESS_KEY_ID={DEMO_KEY} AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  \
+         aws --endpoint-url $AWS_ENDPOINT_URL s3 cp README.md s3://demo/\n"
+    );
+    if let Some(origin) = config.cached() {
+        let url = format!("http://{}:{}/", DemoConfig::CACHED_NAME, node.port());
+        text += &format!(
+            "\nAll nodes are one cache in front of {origin}. Try this twice with the path of a file, and look at Cache-Status:\n  \
+             curl -s -o /dev/null -D - {url}\n\
+             Then empty the cache:\n  \
+             gossip-cdn purge {url} --prefix --node http://{node}\n"
+        );
+    }
+    text
+}
+
+fn control_demo(command: DemoCommand) -> i32 {
+    match System::new().block_on(command.run()) {
+        Ok(lines) => print(format!("{}\n", lines.join("\n")).as_bytes()),
+        Err(error) => complain(&error, 1),
+    }
 }
 
 fn restore(mut arguments: RestoreArgs, download: DownloadArgs) -> i32 {

@@ -53,6 +53,8 @@ const exposed = h('p', { id: 'exposed', role: 'alert', hidden: true }, general.e
 place.before(exposed, banner);
 navigation.after(chip);
 TABS.get('links').hidden = !isLocked;
+const demo = document.querySelector('[data-demo]')?.getAttribute('data-demo');
+if (demo) place.before(h('p', { id: 'demo' }, general.inDemo, ' ', h('a', { href: demo }, general.toDemo)));
 
 let isSignedIn = false;
 let leave = () => {};

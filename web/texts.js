@@ -7,6 +7,7 @@ export const plural = (number, one, many) => `${count(number)} ${number === 1 ? 
 export const state = { alive: 'alive', suspect: 'suspect', dead: 'dead', left: 'left', forgotten: 'forgotten' };
 
 export const general = {
+  inDemo: 'This node is part of a demo.', toDemo: 'See the whole network, and play with it',
   retry: 'Try again',
   loading: 'Loading…', more: 'Show more',
   offline: 'This node is not responding. The page may be out of date, and will update when the connection is restored.',

@@ -196,6 +196,8 @@ pub struct NodeConfig {
     pub log: String,
     /// Risks in the configuration, which the node logs when it starts.
     pub warnings: Vec<String>,
+    /// The URL of the demo's console, if the node is part of a demo. The node's own console links to it.
+    pub demo_console: Option<String>,
 }
 
 impl Default for NodeConfig {
@@ -307,6 +309,7 @@ impl NodeConfig {
             log_format: flags.log_format.or(file.log_format).unwrap_or_default(),
             log: flags.log.or(file.log).unwrap_or_else(|| "info".into()),
             warnings,
+            demo_console: None,
         };
         config.check().map(|()| config)
     }
@@ -417,6 +420,7 @@ impl NodeConfig {
             unapplied: if self.setup.is_some() { crate::setup::closed_gate() } else { Default::default() },
             client_timeout: self.client_timeout,
             own_names: hosts::own(self, &advertised.url),
+            demo_console: self.demo_console.clone(),
         }
     }
 }

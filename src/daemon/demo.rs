@@ -1,70 +1,117 @@
-//! The `demo` command: runs a bootstrap node and several nodes in one process, each with its own data folder and port.
+//! The `demo` command: a bootstrap node and several nodes in one process, and a console to play with them.
 //!
-//! A restart with the same folder continues where the demo stopped.
+//! 1. The nodes are ordinary nodes, each with its own data folder and port. The demo only starts and stops them, and
+//!    cuts their [uplinks](gossip_cdn_runtime::uplink). Whatever else happens is their own doing.
+//! 2. The controls are routes of a separate server, which stays up when nodes are stopped. No node has these routes.
+//! 3. A restart with the same folder continues where the demo stopped, with all nodes running and connected.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `network` | the nodes, and the controls that change them |
+//! | `view` | what each node knows, for the console's picture |
+//! | `console` | the server of the console and the controls |
+//! | `command` | the same controls on the command line |
+//!
+//! Proposal 0074 gives the reasons for this design.
+
+mod command;
+mod console;
+mod network;
+mod view;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_all};
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use gossip_cdn_schema::site::admin::RolloutResponse;
+use gossip_cdn_server::serve;
+use tokio::sync::mpsc;
 
-use super::{RunError, RunningNode, StartError, start};
+pub use self::command::DemoCommand;
+use self::console::{ControlRequest, ViewRequest};
+use self::network::{Network, Roster};
+use self::view::Observer;
 use crate::config::DemoConfig;
+use crate::{RunError, StartError};
 
 /// How often the demo tries to create its site, and the pause in between. The nodes need a moment to form a network.
 const SITE_ATTEMPTS: usize = 300;
 const SITE_PAUSE: Duration = Duration::from_millis(200);
+/// Most requests of the console that wait for the demo's thread.
+const MAX_WAITING: usize = 32;
 
-/// A running demo.
-pub struct RunningDemo {
+/// Where the parts of a demo listen.
+#[derive(Debug)]
+pub struct Addresses {
+    /// The console with the picture and the controls.
+    pub console: SocketAddr,
     /// The bootstrap node.
-    pub bootstrap: gossip_cdn_bootstrap::Running,
-    /// The nodes, in the order of their ports.
-    pub nodes: Vec<RunningNode>,
-}
-
-impl RunningDemo {
-    async fn stop(self) {
-        // Stop all nodes together: a node that stops too need not answer a farewell.
-        join_all(self.nodes.into_iter().map(RunningNode::stop)).await;
-        self.bootstrap.stop().await;
-    }
+    pub bootstrap: SocketAddr,
+    /// The name and the address of each node. There is at least one.
+    pub nodes: Vec<(String, SocketAddr)>,
 }
 
 /// Runs the demo until SIGINT or SIGTERM, or until a node ends by itself. Calls `announce` when all nodes serve.
-pub async fn run_demo(config: DemoConfig, announce: impl FnOnce(&RunningDemo)) -> Result<(), RunError> {
+pub async fn run(config: DemoConfig, announce: impl FnOnce(&Addresses)) -> Result<(), RunError> {
     let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
-    let mut demo = start_demo(config).await?;
-    announce(&demo);
-    let fault = tokio::select! {
-        () = shutdown => None,
-        (fault, ..) = select_all(demo.nodes.iter_mut().map(|node| Box::pin(node.failed()))) => Some(fault),
-    };
-    demo.stop().await;
-    fault.map_or(Ok(()), |fault| Err(fault.into()))
-}
+    let listener = serve::listen(config.console_address()).map_err(StartError::Ports)?;
+    let console_address = listener.local_addr().map_err(StartError::Ports)?;
+    let (controls, control_requests) = mpsc::channel(MAX_WAITING);
+    let (views, view_requests) = mpsc::channel(MAX_WAITING);
+    let console = console::start(listener, controls, views).map_err(StartError::System)?;
 
-/// Starts a bootstrap node and all nodes. If one cannot start, stops the others again.
-async fn start_demo(config: DemoConfig) -> Result<RunningDemo, StartError> {
-    let bootstrap = gossip_cdn_bootstrap::start(config.bootstrap()).await.map_err(of_demo)?;
-    let mut demo = RunningDemo { nodes: Vec::new(), bootstrap };
-    for node in config.nodes(demo.bootstrap.address) {
-        match start(node).await {
-            Ok(node) => demo.nodes.push(node),
-            Err(fault) => {
-                demo.stop().await;
-                return Err(of_demo(fault));
+    let site = config.site();
+    let mut network = Network::new(config, console_address);
+    let result = match start_network(&mut network, site).await {
+        Ok(addresses) => {
+            announce(&addresses);
+            let roster = network.roster();
+            tokio::select! {
+                result = apply_controls(&mut network, control_requests, shutdown) => result,
+                () = answer_views(roster, view_requests) => Ok(()),
             }
         }
+        Err(error) => Err(error.into()),
+    };
+    console.stop(false).await;
+    network.stop().await;
+    result
+}
+
+async fn start_network(network: &mut Network, site: Option<SiteSettings>) -> Result<Addresses, StartError> {
+    let addresses = network.start().await?;
+    if let Some(site) = site {
+        create_site(addresses.nodes[0].1, &site, addresses.nodes.len()).await?;
     }
-    if let Some((site, node)) = config.site().zip(demo.nodes.first())
-        && let Err(error) = create_site(node.address, &site, demo.nodes.len()).await
-    {
-        demo.stop().await;
-        return Err(error);
+    Ok(addresses)
+}
+
+/// Applies one control after the other. A signal takes effect between two, so that no node is left half started.
+async fn apply_controls(
+    network: &mut Network,
+    mut requests: mpsc::Receiver<ControlRequest>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), RunError> {
+    let mut shutdown = std::pin::pin!(shutdown);
+    loop {
+        let request = tokio::select! {
+            biased;
+            () = &mut shutdown => return Ok(()),
+            error = network.failed() => return Err(error.into()),
+            Some(request) = requests.recv() => request,
+        };
+        // The client may have left.
+        drop(request.reply.send(Box::pin(network.apply(request.control)).await));
     }
-    Ok(demo)
+}
+
+/// Answers the console's questions, also while a control is under way.
+async fn answer_views(roster: Roster, mut requests: mpsc::Receiver<ViewRequest>) {
+    let mut observer = Observer::new(roster);
+    while let Some(reply) = requests.recv().await {
+        // The client may have left.
+        drop(reply.send(observer.view().await));
+    }
 }
 
 /// Creates the site `cache` as a client would, and returns when so many nodes serve it.
@@ -79,11 +126,4 @@ async fn create_site(node: SocketAddr, site: &SiteSettings, nodes: usize) -> Res
         tokio::time::sleep(SITE_PAUSE).await;
     }
     Err(StartError::Config("--origin, --mirror: cannot create the site cache; try another folder with --data".to_owned()))
-}
-
-/// The same fault with a remedy that fits the demo, which has no `--listen`.
-fn of_demo(fault: impl Into<StartError>) -> StartError {
-    let fault = fault.into();
-    let (StartError::Listen(error) | StartError::Bootstrap(gossip_cdn_bootstrap::StartError::Listen(error))) = fault else { return fault };
-    StartError::Ports(error)
 }

@@ -14,7 +14,7 @@ mod address;
 mod announcer;
 mod archive;
 pub mod config;
-mod demo;
+pub mod demo;
 mod enrolment;
 mod error;
 mod https;
@@ -31,6 +31,7 @@ mod webhooks;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -71,7 +72,6 @@ use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
 
 pub use self::announcer::Announcement;
-pub use self::demo::{RunningDemo, run_demo};
 pub use self::error::{RunError, StartError};
 pub use self::restore::{RestoreArgs, RestoreError, Restored, restore};
 use crate::acme::Certificates;
@@ -100,7 +100,7 @@ pub struct RunningNode {
     /// The server of `--redirect-from`.
     redirector: Option<ServerHandle>,
     streams: Streams,
-    service: Box<Service>,
+    service: Rc<Service>,
     traffic: Arc<Traffic>,
     driver: Handle,
     ended: oneshot::Receiver<()>,
@@ -315,7 +315,7 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     let stores = (&store, scrub, jobs.states.clone(), edge.clone(), older_network.clone());
     let (server, streams, service, sites) =
         serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
-    let own_service = Box::new(service());
+    let own_service = Rc::new(service());
     spawn_service_jobs(&jobs, &service, &edge, sites, renewed);
     arbiters.extend(name_server.map(|server| spawn_name_server(&jobs, service.clone(), edge.dns, server, address)));
     if let Some(wanted) = config.setup.clone() {
@@ -607,6 +607,7 @@ fn serve(
     let relay = Relay::new(driver.clone(), config.relay_rate);
     let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
     actix_rt::spawn(keep_standbys(own_key(store), driver.routes().clone(), relayed));
+    let uplink = driver.routes().uplink.clone();
     let state = Data::new(http::State::new(scrub, jobs, relay, https::certificate_expiry(certificate.clone(), renewed.clone())));
     let peers = Data::new(PeerContext::new(
         store.clone(),
@@ -642,6 +643,7 @@ fn serve(
             .app_data(Data::new(ready.clone()))
             .app_data(guards.clone())
             .app_data(https.clone())
+            .app_data(uplink.clone())
             .app_data(proxies.clone())
             .app_data(state.clone())
             .app_data(state.requests.recorder())

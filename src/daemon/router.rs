@@ -10,6 +10,7 @@ use gossip_cdn_cache as cache;
 use gossip_cdn_http as http;
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::owner_calls::OwnerCall;
+use gossip_cdn_runtime::uplink::Uplink;
 use gossip_cdn_s3 as s3;
 use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::guard::{self, Guards};
@@ -33,6 +34,10 @@ pub(super) async fn route(
     request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
+    if gossip::caller_of(request.request()).is_some() && request.app_data::<Uplink>().is_some_and(Uplink::is_cut) {
+        // The caller counts this status as no answer, like that of a proxy whose node is down.
+        return Ok(request.error_response(Problem::new(StatusCode::BAD_GATEWAY, "cut-off", "The demo has cut this node off.")));
+    }
     if let Some(call) = gossip::owner_call_of(request.request()) {
         return Box::pin(serve_own_node(call, worker, &sites, &https, request)).await;
     }

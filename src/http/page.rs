@@ -66,11 +66,12 @@ pub(crate) async fn page(
 ) -> Result<HttpResponse, HttpError> {
     let (settings, origin) = (&service.settings, base_url_of(&request, &service.settings));
     let content = if may_read.is_some() { content(&service, &origin).await? } else { LOCKED.to_owned() };
-    // The modules look for this element.
+    // The modules look for these elements.
     let (lock, foot) = if settings.is_locked { ("<div hidden data-locked></div>", LOCKED_FOOT) } else { ("", FOOT) };
+    let demo = settings.demo_console.as_ref().map(|url| format!("<div hidden data-demo=\"{}\"></div>", Text(url))).unwrap_or_default();
     let host = origin.split_once("://").map_or(origin.as_str(), |(_, host)| host);
     let whose = format!("{} · {host}", settings.cluster);
-    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + lock), foot, picture: None };
+    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + lock + &demo), foot, picture: None };
     Ok(page.respond(ASSETS, HttpResponse::Ok()))
 }
 

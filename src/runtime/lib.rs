@@ -8,6 +8,7 @@
 //! | [`owner_calls`] | the table of the calls between the nodes of one owner: cache, purges, certificates |
 //! | [`relays`] | connections to nodes behind NAT, through other members |
 //! | [`greeting`] | what a node asks the peers in its configuration: whether they have a network, and which |
+//! | [`uplink`] | the switch with which the demo cuts a node off |
 //!
 //! Control messages go through the core. Payload bytes go directly between the network and the store.
 
@@ -17,3 +18,4 @@ pub mod greeting;
 pub mod owner_calls;
 pub mod peers;
 pub mod relays;
+pub mod uplink;

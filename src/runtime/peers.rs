@@ -136,7 +136,11 @@ impl Peers {
     /// Registers with the bootstrap node at `address`.
     pub fn join(&self, address: String, join: Envelope<Join>) -> impl Future<Output = Result<Introduction, CallError>> + use<> {
         let client = self.bootstraps.clone();
+        let is_cut_off = self.nodes.routes.uplink.is_cut();
         async move {
+            if is_cut_off {
+                return Err(CallError::Unreachable);
+            }
             let body = post(client.post(format!("{address}/join")), json(&join)?, SMALL_CALL).await?;
             let answer: Envelope<Introduction> = serde_json::from_slice(&body).map_err(|fault| CallError::Malformed(fault.to_string()))?;
             if answer.cluster != join.cluster {

@@ -166,9 +166,14 @@ impl<T: Clone> Feed<T> {
         drop(self.0.send(change));
     }
 
+    /// The changes from now on, for a reader in this process.
+    pub fn subscribe(&self) -> broadcast::Receiver<T> {
+        self.0.subscribe()
+    }
+
     /// The changes from now on, as events made by `event`. A change for which it returns `None` is skipped.
     pub fn listen<F: Fn(&T) -> Option<Event>>(&self, event: F) -> Listener<T, F> {
-        Listener { changes: self.0.subscribe(), event }
+        Listener { changes: self.subscribe(), event }
     }
 }
 

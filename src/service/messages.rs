@@ -54,6 +54,13 @@ impl Service {
         Ok(page)
     }
 
+    /// The last `limit` delivered messages, in the order of their delivery.
+    pub async fn latest_messages(&self, limit: usize) -> Result<Vec<MessageResponse>, Error> {
+        let Some(history) = self.driver.message_history().await? else { return Ok(Vec::new()) };
+        let read = history.page(history.size().messages.saturating_sub(limit as u64), limit)?;
+        Ok(read.into_iter().map(|(place, message)| describe(message, Some(place), self.id())).collect())
+    }
+
     /// At most `limit` messages that this node has not delivered yet, after the one with the id `after`.
     pub async fn pending_messages(&self, after: Option<&str>, limit: usize) -> Result<HistoryPage, Error> {
         let status = self.driver.status().await?;

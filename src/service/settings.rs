@@ -62,4 +62,6 @@ pub struct Settings {
     pub client_timeout: ClientTimeout,
     /// The host names that the configuration gives the node itself, in lowercase.
     pub own_names: Vec<String>,
+    /// The URL of the demo's console, if the node is part of a demo.
+    pub demo_console: Option<String>,
 }

@@ -14,10 +14,10 @@ use super::{ConfigError, NodeConfig};
 /// apply.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct DemoConfig {
-    /// Number of nodes
+    /// Number of nodes; a demo that is resumed starts all the nodes that it had, even if they are more
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     pub nodes: u16,
-    /// Port of the bootstrap node; the nodes use the following ports. 0 picks free ports
+    /// Port of the bootstrap node; the nodes use the following ports, and the console the one before. 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 7700)]
     pub base_port: u16,
     /// Data folder for all nodes; reuse it to resume an earlier demo
@@ -46,11 +46,10 @@ impl DemoConfig {
         if let Some(Err(error)) = self.site().as_ref().map(gossip_cdn_sites::check) {
             return Err(ConfigError(format!("--origin, --mirror: {error}")));
         }
-        let Self { nodes, base_port, .. } = self;
-        match base_port.checked_add(*nodes) {
-            Some(_) => Ok(()),
-            None => Err(ConfigError(format!("--base-port {base_port} is too high for {nodes} nodes: choose a lower port"))),
+        if self.base_port == 1 {
+            return Err(ConfigError("--base-port 1 leaves no port before it for the console: choose a higher port".to_owned()));
         }
+        self.node_address(self.nodes.into()).map(drop)
     }
 
     /// The base URL of the web server under [`Self::CACHED_NAME`], if there is one.
@@ -64,24 +63,37 @@ impl DemoConfig {
         Some(SiteSettings { domains: vec![Self::CACHED_NAME.to_owned()], preset: self.mirror.as_ref().map(|_| Preset::Mirror), ..site })
     }
 
-    /// The bootstrap node.
-    pub fn bootstrap(&self) -> gossip_cdn_bootstrap::Config {
-        gossip_cdn_bootstrap::Config::new(self.listen(0), self.data.join("bootstrap"))
+    /// Where the console listens.
+    pub(crate) fn console_address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.base_port.saturating_sub(1)).into()
     }
 
-    /// The nodes; `bootstrap` is the address of the bootstrap node.
-    pub fn nodes(&self, bootstrap: SocketAddr) -> impl Iterator<Item = NodeConfig> + '_ {
-        let ignored = KeyVariables::read().names();
-        (1..=self.nodes).map(move |number| NodeConfig {
-            listen: Some(self.listen(number)),
+    /// The bootstrap node.
+    pub(crate) fn bootstrap(&self) -> gossip_cdn_bootstrap::Config {
+        gossip_cdn_bootstrap::Config::new((Ipv4Addr::LOCALHOST, self.base_port).into(), self.data.join("bootstrap"))
+    }
+
+    /// How many nodes the demo starts with. It leaves out none that has a folder, because the others might lack a majority.
+    pub(crate) fn node_count(&self) -> usize {
+        let resumed = (1..=usize::from(u16::MAX)).take_while(|number| self.data.join(format!("node-{number}")).is_dir()).count();
+        resumed.max(self.nodes.into())
+    }
+
+    /// The node with that number, from 1 on. The addresses are those of the bootstrap node and the console.
+    pub(crate) fn node(&self, number: usize, bootstrap: SocketAddr, console: SocketAddr) -> Result<NodeConfig, ConfigError> {
+        let is_first = number == 1;
+        let ignored = KeyVariables::read().names().filter(|_| is_first);
+        Ok(NodeConfig {
+            listen: Some(self.node_address(number)?),
             name: format!("node-{number}"),
             data: Some(self.data.join(format!("node-{number}"))),
             bootstrap: vec![format!("http://{bootstrap}")],
             bootstrap_unsaid: false,
             // One node founds the message history. After a restart the nodes continue it.
-            found: number == 1,
+            found: is_first,
             buckets: vec!["demo".into()],
-            warnings: ignored.iter().filter(|_| number == 1).map(|names| format!("the demo is always open, and ignores {names}")).collect(),
+            warnings: Vec::from_iter(ignored.map(|names| format!("the demo is always open, and ignores {names}"))),
+            demo_console: Some(format!("http://{console}")),
             // All of them share one machine.
             cache_bytes: 16 << 20,
             workers: Some(2),
@@ -91,9 +103,11 @@ impl DemoConfig {
         })
     }
 
-    fn listen(&self, number: u16) -> SocketAddr {
-        let port = if self.base_port == 0 { 0 } else { self.base_port.saturating_add(number) };
-        (Ipv4Addr::LOCALHOST, port).into()
+    fn node_address(&self, number: usize) -> Result<SocketAddr, ConfigError> {
+        let base_port = self.base_port;
+        let port = if base_port == 0 { Ok(0) } else { u16::try_from(usize::from(base_port) + number) };
+        let port = port.map_err(|_| ConfigError(format!("--base-port {base_port} is too high for {number} nodes: choose a lower port")))?;
+        Ok((Ipv4Addr::LOCALHOST, port).into())
     }
 }
 
@@ -104,22 +118,19 @@ mod tests {
     use super::*;
     use crate::config::BOOTSTRAP;
 
+    fn demo(base_port: u16) -> DemoConfig {
+        DemoConfig { nodes: 2, base_port, data: "d".into(), origin: None, mirror: None, log_format: LogFormat::Pretty, log: "warn".into() }
+    }
+
     #[test]
     fn a_demo_has_its_ports_in_a_row() {
-        let demo = |base_port| DemoConfig {
-            nodes: 2,
-            base_port,
-            data: "d".into(),
-            origin: None,
-            mirror: None,
-            log_format: LogFormat::Pretty,
-            log: "warn".into(),
-        };
-        let nodes: Vec<_> = demo(7700).nodes(([127, 0, 0, 1], 7700).into()).collect();
-        assert_eq!(nodes.iter().map(|node| node.listen.unwrap().port()).collect::<Vec<_>>(), [7701, 7702]);
+        let usual = demo(7700);
+        let nodes = [1, 2].map(|number| usual.node(number, usual.bootstrap().listen, usual.console_address()).unwrap());
+        assert_eq!(nodes.each_ref().map(|node| node.listen.unwrap().port()), [7701, 7702]);
         assert_eq!(nodes[1].data.as_deref(), Some(Path::new("d/node-2")));
         assert_eq!(nodes[0].bootstrap, [BOOTSTRAP]);
-        assert!(demo(7700).check().is_ok() && demo(65_534).check().is_err());
-        assert!(demo(0).nodes(([127, 0, 0, 1], 1).into()).all(|node| node.listen.unwrap().port() == 0));
+        assert_eq!(nodes[0].demo_console.as_deref(), Some("http://127.0.0.1:7699"));
+        assert!(usual.check().is_ok() && demo(65_534).check().is_err() && demo(1).check().is_err());
+        assert_eq!([demo(0).console_address().port(), demo(0).node_address(2).unwrap().port()], [0, 0]);
     }
 }

@@ -38,6 +38,10 @@ impl Clients {
 
     /// The client for that node.
     pub(super) fn to(&self, target: &Target) -> Client {
+        if self.routes.uplink.is_cut() {
+            // A new client has no pooled connection, and the dialer opens none.
+            return client(&self.dialer, self.most);
+        }
         let Some((key, generation)) = target.key.and_then(|key| Some((key, self.routes.generation(key)?))) else {
             return self.direct.clone();
         };

@@ -87,6 +87,9 @@ impl Dialer {
     }
 
     async fn direct(&self, tls: &TlsConnector, url: Uri, expected: Option<NodeId>) -> io::Result<Stream> {
+        if self.routes.uplink.is_cut() {
+            return Err(io::ErrorKind::NetworkUnreachable.into());
+        }
         let (tcp, _) = self.tcp.call(ConnectInfo::new(url)).await.map_err(|error| io::Error::other(error.to_string()))?.into_parts();
         // Nagle's algorithm would hold a request back until the end of the handshake is acknowledged.
         tcp.set_nodelay(true)?;

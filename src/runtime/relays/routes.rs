@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::relay::Standbys;
+use crate::uplink::Uplink;
 
 /// How long a relay that has won goes first.
 const RELAY_PREFERENCE: Duration = Duration::from_secs(60);
@@ -88,6 +89,8 @@ pub struct Routes {
     table: Arc<RwLock<BTreeMap<NodeId, Route>>>,
     pub(super) own: watch::Sender<OwnRelays>,
     pub(crate) standbys: Arc<Standbys>,
+    /// While it is cut, no route leads to any node.
+    pub uplink: Uplink,
 }
 
 impl Routes {

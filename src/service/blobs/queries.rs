@@ -14,6 +14,11 @@ impl Blobs {
         Ok(self.store.blob(blob)?.and_then(|record| record.winner()?.content.payload().cloned()))
     }
 
+    /// The record of a blob, if this node has one. This waits for nothing.
+    pub fn local_record(&self, blob: BlobId) -> Result<Option<Record>, StoreError> {
+        self.store.blob(blob)
+    }
+
     /// Whether this node can serve a payload without fetching it from another node.
     pub fn is_stored_here(&self, payload: &Payload) -> Result<bool, StoreError> {
         self.blocks.has_all(payload.blocks())

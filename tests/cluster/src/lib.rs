@@ -10,6 +10,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]
 
+pub mod demo;
 pub mod interruption;
 mod keys;
 pub mod overtime;

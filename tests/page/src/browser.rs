@@ -149,6 +149,12 @@ impl Browser {
         self.act_on(Locator::XPath(&path), async |found| found.click().await);
     }
 
+    /// Waits for the button with that label for screen readers, and clicks it.
+    pub fn press_labelled(&self, label: &str) {
+        let path = format!("//button[@aria-label={}]", quoted(label));
+        self.act_on(Locator::XPath(&path), async |found| found.click().await);
+    }
+
     /// Presses an item of the menu "More".
     pub fn press_in_menu(&self, text: &str) {
         self.press("More");

@@ -15,6 +15,7 @@ mod blobs;
 mod browser;
 mod buckets;
 mod conflicts;
+mod demo;
 mod folders;
 mod gallery;
 mod hostile;

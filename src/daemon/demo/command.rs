@@ -1,0 +1,133 @@
+//! The subcommands of `gossip-cdn demo`, which control a running demo through its console.
+
+use std::collections::BTreeMap;
+
+use awc::http::Method;
+use clap::{Args, Subcommand};
+use gossip_cdn_client::client::printable;
+use gossip_cdn_client::{Client, Error, NodeUrl};
+use gossip_cdn_protocol::model::member::is_node_name;
+use gossip_cdn_schema::members::MemberStatus;
+use serde::Deserialize;
+
+use super::network::BOOTSTRAP;
+
+/// Something to do to a running demo.
+#[derive(Debug, Subcommand)]
+pub enum DemoCommand {
+    /// List the nodes of the running demo, and what each believes about the others
+    #[command(after_help = "Example: gossip-cdn demo status")]
+    Status(Console),
+    /// Cut a node off from the other nodes; clients still reach it
+    #[command(after_help = "Example: gossip-cdn demo cut node-3")]
+    Cut(Target),
+    /// Connect a node again that was cut off
+    #[command(after_help = "Example: gossip-cdn demo heal node-3")]
+    Heal(Target),
+    /// Stop a node, or the bootstrap node
+    #[command(after_help = "Example: gossip-cdn demo stop node-2\n         gossip-cdn demo stop bootstrap")]
+    Stop(Target),
+    /// Start a node again, or the bootstrap node
+    #[command(after_help = "Example: gossip-cdn demo start node-2")]
+    Start(Target),
+    /// Add a new, empty node
+    #[command(after_help = "Example: gossip-cdn demo add")]
+    Add(Console),
+}
+
+/// The demo to control.
+#[derive(Debug, Args)]
+pub struct Console {
+    /// URL of the demo's console, if the demo was started with --base-port
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:7699")]
+    console: NodeUrl,
+}
+
+/// A node of a demo.
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Name of the node, such as node-2
+    #[arg(value_name = "NAME", value_parser = node_name)]
+    name: String,
+    #[command(flatten)]
+    demo: Console,
+}
+
+fn node_name(text: &str) -> Result<String, &'static str> {
+    if is_node_name(text) { Ok(text.to_owned()) } else { Err("give the name of a node, such as node-2") }
+}
+
+#[derive(Deserialize)]
+struct Outcome {
+    message: String,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    bootstrap: Server,
+    nodes: Vec<Node>,
+}
+
+#[derive(Deserialize)]
+struct Server {
+    url: String,
+    state: String,
+}
+
+#[derive(Deserialize)]
+struct Node {
+    name: String,
+    id: String,
+    #[serde(flatten)]
+    server: Server,
+    members: BTreeMap<String, MemberStatus>,
+}
+
+impl DemoCommand {
+    /// Runs the command, and returns the lines to print.
+    pub async fn run(self) -> Result<Vec<String>, Error> {
+        let (Target { name, demo }, action) = match self {
+            Self::Status(demo) => return demo.status().await,
+            Self::Add(demo) => return demo.control("/-/demo/nodes").await,
+            Self::Cut(target) => (target, "cut"),
+            Self::Heal(target) => (target, "heal"),
+            Self::Stop(target) => (target, "stop"),
+            Self::Start(target) => (target, "start"),
+        };
+        demo.control(&format!("/-/demo/nodes/{name}/{action}")).await
+    }
+}
+
+impl Console {
+    async fn control(&self, path: &str) -> Result<Vec<String>, Error> {
+        let outcome: Outcome = Client::new(self.console.clone()).change(Method::POST, path).await.map_err(|error| self.explain(error))?;
+        Ok(vec![printable(&outcome.message)])
+    }
+
+    async fn status(&self) -> Result<Vec<String>, Error> {
+        let status: Status = Client::new(self.console.clone()).json("/-/demo").await.map_err(|error| self.explain(error))?;
+        let row =
+            |name: &str, url: &str, state: &str, beliefs: &str| printable(format!("{name:9}  {url:22}  {state:7}  {beliefs}").trim_end());
+        let mut lines = vec![row("NAME", "URL", "STATE", "BELIEVES")];
+        for node in &status.nodes {
+            lines.push(row(&node.name, &node.server.url, &node.server.state, &beliefs(node, &status.nodes)));
+        }
+        lines.push(row(BOOTSTRAP, &status.bootstrap.url, &status.bootstrap.state, ""));
+        Ok(lines)
+    }
+
+    /// Replaces the advice for a node that does not answer by that for a demo.
+    fn explain(&self, error: Error) -> Error {
+        if !matches!(error, Error::Unreachable(_)) {
+            return error;
+        }
+        Error::Unreachable(format!("no demo answers at {}; run `gossip-cdn demo`, or name its console with --console", self.console))
+    }
+}
+
+/// What a node believes about the others, such as `node-1 alive, node-3 dead`.
+fn beliefs(node: &Node, all: &[Node]) -> String {
+    let others = all.iter().filter(|other| other.id != node.id);
+    let known = others.filter_map(|other| Some(format!("{} {}", other.name, node.members.get(&other.id)?.name())));
+    known.collect::<Vec<_>>().join(", ")
+}
