@@ -149,10 +149,14 @@ impl Browser {
         self.act_on(Locator::XPath(&path), async |found| found.click().await);
     }
 
-    /// Waits for the button with that label for screen readers, and clicks it.
+    /// Waits for the button with that label for screen readers, and clicks it. It is first scrolled to the middle of the
+    /// window, because the driver would also click at an edge that a bar covers.
     pub fn press_labelled(&self, label: &str) {
         let path = format!("//button[@aria-label={}]", quoted(label));
-        self.act_on(Locator::XPath(&path), async |found| found.click().await);
+        self.act_on(Locator::XPath(&path), async |found| {
+            self.client.execute("arguments[0].scrollIntoView({ block: 'center' })", vec![json!(found)]).await?;
+            found.click().await
+        });
     }
 
     /// Presses an item of the menu "More".

@@ -17,7 +17,8 @@ fn card(name: &str) -> String {
 fn assert_is_usable(browser: &Browser) {
     // The colours of a file that is fading in say nothing about its contrast.
     browser.eventually("no file is arriving", "[...document.querySelectorAll('.file')].every((file) => file.getAnimations().length === 0)");
-    browser.js("scrollTo(0, document.body.scrollHeight)", vec![]);
+    // What the bar at the window's edge covers depends on the scroll position, so it is checked in its place at the end.
+    browser.js("document.querySelector('.outcome').style.position = 'static'; scrollTo(0, 0);", vec![]);
     assert_eq!(violations(browser, &rules()), [""; 0]);
     assert_eq!(browser.js("return document.documentElement.scrollWidth <= innerWidth", vec![]), true);
 }
@@ -68,6 +69,7 @@ fn play_through_a_partition(glass: Glass) {
 
     browser.press_labelled("Stop node-1");
     browser.says(&card("node-2"), "node-1 left");
+    browser.js("scrollTo(0, 0)", vec![]);
     browser.press("Add a node");
     browser.says("#note [data-id=node-4] .wins", "text of node-3");
     browser.press_labelled("Stop bootstrap");
