@@ -81,6 +81,7 @@ class Shell:
         return int(self.bash.stdout.readline()), output
 
     def check(self, command, expected):
+        """Runs a command until it prints the expected lines, and returns its output."""
         is_server = command == DEMO or command.endswith("&")
         # The demo has a terminal of its own, so it is none of this shell's jobs.
         status, output = self.start("target/debug/gossip-cdn demo & disown" if command == DEMO else command)
@@ -90,7 +91,7 @@ class Shell:
             # A server's lines are not in the text, unless it is the demo. It must say that it listens.
             is_right = bool(re.search("listening on|demo is running", text)) if is_server and not expected else matches(expected, text)
             if status == 0 and is_right:
-                return
+                return text
             if time.monotonic() > deadline or not (is_server or READS.match(command)):
                 sys.exit("\n".join([f"$ {command}", f"ended with {status} and printed:", text, "instead of:", *expected]))
             time.sleep(0.2)
@@ -110,7 +111,10 @@ def main(binary):
             shell = Shell(Path(folder), binary)
             try:
                 for command, expected in steps:
-                    shell.check(command, expected)
+                    output = shell.check(command, expected)
+                    if command == DEMO:
+                        # A reader may paste what the demo suggests, so all later commands get its variables.
+                        shell.check(re.search(r"export AWS_.*", output)[0], [])
             finally:
                 shell.close()
         print(f"{page}: {len(steps)} commands print what the page says")
