@@ -138,8 +138,8 @@ fn a_bucket_whose_urls_lead_to_routes_cannot_be_made_public() {
             json!({"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": format!("arn:aws:s3:::{bucket}/*")});
         let policy = json!({"Version": "2012-10-17", "Statement": [statement]}).to_string();
         let acl = ("x-amz-acl", "public-read");
-        for (target, header, body) in [("/k", acl, "public"), ("?acl", acl, ""), ("?policy", ("content-type", "application/json"), &policy)]
-        {
+        let in_json = ("content-type", "application/json");
+        for (target, header, body) in [("/k", acl, "public"), ("?acl", acl, ""), ("?policy&x-id=PutBucketPolicy", in_json, &policy)] {
             let answer = node.ask_with(&node.admin_key(), "PUT", &format!("/{bucket}{target}"), &[header], Some(body.as_bytes()));
             assert!(answer.status == 409 && answer.text().contains("another name"), "{target}: {}", answer.text());
         }
